@@ -1,5 +1,5 @@
-//! An application that counts visitors, over HTTP: it reads, writes, compares before it writes, and goes through
-//! many keys page by page.
+//! An application that counts visitors, over HTTP: it reads, writes, compares before it writes, and goes
+//! through many keys page by page.
 //!
 //! ```text
 //! aspen-node &

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Each connection comes from one of many keys and of twenty addresses on loopback, on each protocol in turn.
-//! It is a tool for measuring, and for nothing else: `scripts/bench/strangers.sh` says what it does to a cluster.
+//! It is a tool for measuring, and for nothing else: `scripts/bench/strangers.sh` says what it does to a
+//! cluster.
 
 #![allow(clippy::print_stdout, reason = "it tells what became of them")]
 

@@ -1,6 +1,7 @@
 //! The cluster secret, and what `auto_tls` derives from it: the node's token, and the CA of the client ports.
 //!
-//! Both come from HKDF-SHA-256 (RFC 5869), with one line of the secret as the input and `aspen auto_tls 1` as the salt:
+//! Both come from HKDF-SHA-256 (RFC 5869), with one line of the secret as the input and `aspen auto_tls 1` as
+//! the salt:
 //!
 //! | info | use of the 32 bytes |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | `ca key`, and a byte that counts from 0 | the first result that is a valid big-endian P-256 key is the CA's key |
 //!
 //! # Invariants
-//! The derivation must stay stable, because programs keep the CA's certificate for years. It depends on nothing but the
-//! secret, so it needs no quorum and survives any restore.
+//! The derivation must stay stable, because programs keep the CA's certificate for years. It depends on
+//! nothing but the secret, so it needs no quorum and survives any restore.
 
 mod ca;
 
@@ -24,8 +25,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use self::ca::Ca;
 
-/// The minimum length of a line: enough for 128 random bits in hexadecimal. The secret must resist offline guessing,
-/// which is open to anyone who sees a member's certificate, or who answers at a host of `initial_cluster`.
+/// The minimum length of a line: enough for 128 random bits in hexadecimal. The secret must resist offline
+/// guessing, which is open to anyone who sees a member's certificate, or who answers at a host of
+/// `initial_cluster`.
 const LINE_MIN_BYTES: usize = 32;
 
 /// A change of the secret needs the old line and the new one.
@@ -35,8 +37,8 @@ const SALT: &[u8] = b"aspen auto_tls 1";
 const TOKEN_LABEL: &[u8] = b"node token";
 const CA_KEY_LABEL: &[u8] = b"ca key";
 
-/// The lines of the cluster secret: one, or two while it is being changed. A node presents what follows from the first
-/// line, and accepts what follows from either.
+/// The lines of the cluster secret: one, or two while it is being changed. A node presents what follows from
+/// the first line, and accepts what follows from either.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("ClusterSecrets")]
 pub struct ClusterSecrets(Arc<[String]>);
@@ -52,7 +54,8 @@ impl ClusterSecrets {
     /// Parses the text of a secret file, from which comments and empty lines have been removed.
     ///
     /// # Errors
-    /// If there are too many lines, or a line is short or has characters that editors may save as different bytes.
+    /// If there are too many lines, or a line is short or has characters that editors may save as different
+    /// bytes.
     pub fn parse(text: &str) -> Result<Self, InvalidClusterSecret> {
         let is_valid =
             |line: &str| line.len() >= LINE_MIN_BYTES && line.bytes().all(|byte| byte.is_ascii_graphic());
@@ -72,8 +75,8 @@ impl ClusterSecrets {
         self.0.iter().map(String::as_str)
     }
 
-    /// Returns a 16-bit fingerprint of the first line, by which members check that they have the same secret. Sixteen
-    /// bits are too few for an attacker to confirm a guessed secret.
+    /// Returns a 16-bit fingerprint of the first line, by which members check that they have the same secret.
+    /// Sixteen bits are too few for an attacker to confirm a guessed secret.
     pub fn check(&self) -> u16 {
         self.checks()[0]
     }
@@ -106,8 +109,8 @@ impl ClusterSecrets {
         self.lines().map(|line| ca_of(line).certificate().pem()).collect()
     }
 
-    /// Generates a key, and has the first line's CA issue a server certificate for it. `names` are IP addresses and
-    /// host names in ASCII, and `validity_s` is in seconds since 1970.
+    /// Generates a key, and has the first line's CA issue a server certificate for it. `names` are IP
+    /// addresses and host names in ASCII, and `validity_s` is in seconds since 1970.
     pub fn issue(
         &self,
         names: &BTreeSet<String>,
@@ -143,7 +146,8 @@ mod tests {
     const FIRST: &str = "0123456789abcdef0123456789abcdef";
     const SECOND: &str = "q5Zl0p+Xc1m8T/3vJkYw7uHs9dRb2eNa4gFi6oLxCzE=";
 
-    /// Python's `cryptography` computed these values, including the certificates' signatures. Never change them.
+    /// Python's `cryptography` computed these values, including the certificates' signatures. Never change
+    /// them.
     #[test]
     fn the_derivation_matches_its_test_vectors() {
         let secrets = ClusterSecrets::parse(&format!("{FIRST}\n{SECOND}")).unwrap();

@@ -28,7 +28,8 @@ impl Source {
     }
 }
 
-/// Returns the /64 network of an IPv6 address, by zeroing its lower 64 bits. A site is assigned a whole such network.
+/// Returns the /64 network of an IPv6 address, by zeroing its lower 64 bits. A site is assigned a whole such
+/// network.
 fn network(ip: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64)
 }
@@ -117,8 +118,8 @@ fn lock(taken: &Taken) -> MutexGuard<'_, HashMap<Source, usize>> {
     taken.lock().expect("no code panics while it holds this lock")
 }
 
-/// Pause after a failed `accept`. Such a failure usually means a lack of file descriptors or memory, so an immediate retry would
-/// fail too.
+/// Pause after a failed `accept`. Such a failure usually means a lack of file descriptors or memory, so an
+/// immediate retry would fail too.
 pub const ACCEPT_RETRY_MS: u64 = 100;
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ pub const PASSWORD_MAX_BYTES: usize = 1024;
 pub struct Declared {
     /// The users, by name.
     pub users: BTreeMap<String, DeclaredUser>,
-    /// The users that were left out of `users` because their password file is missing or empty. Maps each name to that file's path.
+    /// The users that were left out of `users` because their password file is missing or empty. Maps each
+    /// name to that file's path.
     pub skipped: BTreeMap<String, PathBuf>,
     /// The roles, by name.
     pub roles: BTreeMap<String, DeclaredRole>,
@@ -73,7 +74,8 @@ impl Password {
     /// Validates `text` as a password.
     ///
     /// # Errors
-    /// If `text` contains a control character, or if a login would refuse it because it is too long or begins like a client token.
+    /// If `text` contains a control character, or if a login would refuse it because it is too long or begins
+    /// like a client token.
     pub fn new(text: &str) -> Result<Self, PasswordError> {
         if text.contains(char::is_control) {
             Err(PasswordError::NotOneLine)

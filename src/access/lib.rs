@@ -1,7 +1,9 @@
-//! Decides which tokens and public keys this node accepts: those in its settings, and those in the cluster's replicated client list.
+//! Decides which tokens and public keys this node accepts: those in its settings, and those in the cluster's
+//! replicated client list.
 //!
 //! # Invariants
-//! A node that started with a token requires one until it exits. Reloading the settings cannot turn that requirement off.
+//! A node that started with a token requires one until it exits. Reloading the settings cannot turn that
+//! requirement off.
 
 pub mod cluster_secret;
 pub mod connection_limit;
@@ -30,7 +32,8 @@ use self::declared::Declared;
 /// The prefix of every client token, which distinguishes it from a user's token. Must stay stable.
 pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
 
-/// The credentials that a node's settings list: node tokens, clients' public keys, and users with their roles.
+/// The credentials that a node's settings list: node tokens, clients' public keys, and users with their
+/// roles.
 #[derive(Clone, Debug, Default)]
 pub struct Configured {
     /// The node's own token, and a second one while the token is being rotated.
@@ -52,11 +55,12 @@ struct Inner {
     /// A copy of the setting `auth_enabled`, so that an anonymous request takes no lock.
     needs_auth: AtomicBool,
     configured: Mutex<Configured>,
-    /// The latest `Declared` settings that this node has confirmed: all their users, roles and grants exist in the cluster. Set
-    /// by `note_ensured`.
+    /// The latest `Declared` settings that this node has confirmed: all their users, roles and grants exist
+    /// in the cluster. Set by `note_ensured`.
     ensured: Mutex<Weak<Declared>>,
     reader: OnceLock<StateReader>,
-    /// A cache of the cluster's client list, with the auth revision (the version of users, roles and clients) at which it was read.
+    /// A cache of the cluster's client list, with the auth revision (the version of users, roles and clients)
+    /// at which it was read.
     replicated: Mutex<(u64, Arc<[Arc<Client>]>)>,
 }
 
@@ -84,8 +88,9 @@ impl AccessList {
         self.0.reader.set(reader).ok();
     }
 
-    /// Replaces the tokens, public keys and users that came from the settings with `new`. Returns a description of each added or
-    /// removed token and client, such as "removed a node token". The descriptions contain no secrets.
+    /// Replaces the tokens, public keys and users that came from the settings with `new`. Returns a
+    /// description of each added or removed token and client, such as "removed a node token". The
+    /// descriptions contain no secrets.
     pub fn reload(&self, new: Configured) -> Result<Vec<String>, TokenSwitched> {
         if new.tokens.is_empty() == self.0.needs_token {
             return Err(TokenSwitched);
@@ -98,8 +103,8 @@ impl AccessList {
         Ok(changes)
     }
 
-    /// Returns the cluster's time in milliseconds since 1970, or the local time until `follow` is called. Tokens and tickets
-    /// expire by this time.
+    /// Returns the cluster's time in milliseconds since 1970, or the local time until `follow` is called.
+    /// Tokens and tickets expire by this time.
     pub fn now_ms(&self) -> u64 {
         self.0.reader.get().map_or_else(now_ms, |reader| reader.clock().now_ms())
     }
@@ -119,7 +124,8 @@ impl AccessList {
         self.needs_auth() && !self.0.reader.get().is_some_and(|reader| reader.auth_mark().is_enabled)
     }
 
-    /// Whether the settings declare users, roles or grants that this node has not yet confirmed to exist in the cluster.
+    /// Whether the settings declare users, roles or grants that this node has not yet confirmed to exist in
+    /// the cluster.
     pub fn awaits_users(&self) -> bool {
         let declared = self.declared();
         !declared.is_empty() && !lock(&self.0.ensured).ptr_eq(&Arc::downgrade(&declared))
@@ -130,19 +136,21 @@ impl AccessList {
         *lock(&self.0.ensured) = Arc::downgrade(declared);
     }
 
-    /// Returns the users and roles that this node's settings declare. Each reload creates a new `Arc`, so callers can detect a
-    /// reload by comparing pointers.
+    /// Returns the users and roles that this node's settings declare. Each reload creates a new `Arc`, so
+    /// callers can detect a reload by comparing pointers.
     pub fn declared(&self) -> Arc<Declared> {
         lock(&self.0.configured).declared.clone()
     }
 
-    /// Returns the node's own token, or the first of its two tokens during a rotation. The token must not be logged or sent.
+    /// Returns the node's own token, or the first of its two tokens during a rotation. The token must not be
+    /// logged or sent.
     pub fn node_token(&self) -> Option<String> {
         let header = lock(&self.0.configured).tokens.first()?.header();
         header.strip_prefix("Bearer ").map(str::to_owned)
     }
 
-    /// Returns 16 bits of a hash of each node token, by which members compare their tokens. They must stay stable.
+    /// Returns 16 bits of a hash of each node token, by which members compare their tokens. They must stay
+    /// stable.
     pub fn token_fingerprints(&self) -> Vec<u16> {
         let configured = lock(&self.0.configured);
         let hashes = configured.tokens.iter().map(|token| Sha256::digest(token.header()));
@@ -159,7 +167,8 @@ impl AccessList {
         self.replicated().iter().find(|client| client.token_hash == hash).cloned()
     }
 
-    /// Returns the client that has this public key. Searches the node's settings first, then the cluster's client list.
+    /// Returns the client that has this public key. Searches the node's settings first, then the cluster's
+    /// client list.
     pub fn client_with_key(&self, key: &PublicKey) -> Option<Arc<Client>> {
         let find =
             |clients: &[Arc<Client>]| clients.iter().find(|client| *client.public_key == key.0).cloned();
@@ -171,8 +180,8 @@ impl AccessList {
         self.replicated().iter().find(|client| *client.ticket_hash == hash.0).cloned()
     }
 
-    /// Returns the hashes of all unexpired client tickets (one-time invitations). Tickets that were already used are included,
-    /// so that their holders can get an error that says what happened.
+    /// Returns the hashes of all unexpired client tickets (one-time invitations). Tickets that were already
+    /// used are included, so that their holders can get an error that says what happened.
     pub fn unexpired_tickets(&self) -> Vec<SecretHash> {
         let clients = self.replicated();
         let now_ms = self.now_ms();
@@ -190,8 +199,8 @@ impl AccessList {
     pub fn replicated(&self) -> Arc<[Arc<Client>]> {
         let Some(reader) = self.0.reader.get() else { return Arc::default() };
         let mut known = lock(&self.0.replicated);
-        // Read the auth revision before the clients. The store publishes a revision only after it has written the rows, so the
-        // clients that are cached below are at least as new as this revision.
+        // Read the auth revision before the clients. The store publishes a revision only after it has written
+        // the rows, so the clients that are cached below are at least as new as this revision.
         let revision = reader.auth_mark().revision;
         if known.0 != revision {
             let clients = reader.auth().clients();

@@ -6,12 +6,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// The listen backlog: the maximum number of connections that wait to be accepted. The default of 128 overflows when all clients
-/// of a dead member reconnect at once. Each dropped attempt costs its client a second before the retry.
+/// The listen backlog: the maximum number of connections that wait to be accepted. The default of 128
+/// overflows when all clients of a dead member reconnect at once. Each dropped attempt costs its client a
+/// second before the retry.
 pub(crate) const BACKLOG_MAX_COUNT: u32 = 4_096;
 
-/// Opens a listening TCP socket for clients. `[::]` accepts both IPv4 and IPv6, as far as the machine supports them, and IPv4
-/// clients then appear with IPv4-mapped addresses. `0.0.0.0` accepts only IPv4.
+/// Opens a listening TCP socket for clients. `[::]` accepts both IPv4 and IPv6, as far as the machine
+/// supports them, and IPv4 clients then appear with IPv4-mapped addresses. `0.0.0.0` accepts only IPv4.
 ///
 /// # Errors
 /// If the address cannot be used.

@@ -8,11 +8,12 @@ use std::{env, io};
 
 use aspen_client::printable;
 
-/// The environment variable that holds the address of the service manager's notification socket. A leading `@` means the
-/// abstract namespace.
+/// The environment variable that holds the address of the service manager's notification socket. A leading
+/// `@` means the abstract namespace.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Sends fields such as `READY=1` to the service manager, one per line. Does nothing if `NOTIFY_SOCKET` is not set.
+/// Sends fields such as `READY=1` to the service manager, one per line. Does nothing if `NOTIFY_SOCKET` is
+/// not set.
 ///
 /// # Errors
 /// If the service manager's socket cannot be reached.

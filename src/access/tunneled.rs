@@ -1,4 +1,5 @@
-//! A client connection that `aspen connect` tunnels to the node's peer port. The node serves it like a connection to its client port.
+//! A client connection that `aspen connect` tunnels to the node's peer port. The node serves it like a
+//! connection to its client port.
 
 use std::net::SocketAddr;
 

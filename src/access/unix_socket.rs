@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 
 use crate::listener::BACKLOG_MAX_COUNT;
 
-/// After this long without a new connection, the node checks that its socket file still exists, and recreates a deleted one.
-/// Clients retry for longer than this, so they reach the new socket.
+/// After this long without a new connection, the node checks that its socket file still exists, and recreates
+/// a deleted one. Clients retry for longer than this, so they reach the new socket.
 const FILE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// A listening socket. Dropping it removes its file.
@@ -27,7 +27,8 @@ pub struct SocketFile {
     listener: UnixListener,
     settings: Settings,
     file_id: FileId,
-    /// The last logged error from trying to recreate a deleted socket file. Kept so that the same error is not logged at every check.
+    /// The last logged error from trying to recreate a deleted socket file. Kept so that the same error is
+    /// not logged at every check.
     logged: Option<String>,
 }
 
@@ -58,7 +59,8 @@ pub enum SocketError {
         "its group cannot be set: {0}; add the node's user to unix_socket_group, or set Group= in its systemd unit"
     )]
     Group(io::Error),
-    /// The file system ignored the requested mode, and the socket file's actual mode (the field) gives access to more users.
+    /// The file system ignored the requested mode, and the socket file's actual mode (the field) gives access
+    /// to more users.
     #[error(
         "its file system ignores unix_socket_mode, and shows mode {0:04o}; set unix_socket to a path below /run"
     )]
@@ -79,8 +81,8 @@ impl SocketFile {
         spawn_blocking(move || Self::create(settings)).await.map_err(io::Error::from)?
     }
 
-    /// Checks the settings for [`SocketFile::listen`] without creating anything. A missing directory is accepted, because
-    /// systemd creates it when the node starts. This function blocks.
+    /// Checks the settings for [`SocketFile::listen`] without creating anything. A missing directory is
+    /// accepted, because systemd creates it when the node starts. This function blocks.
     ///
     /// # Errors
     /// If `group` is unknown, or a file that is not a socket exists at `path`.

@@ -1,20 +1,22 @@
-//! Admission control: decides when a request may take memory, so that no client can push a node over its memory limit.
+//! Admission control: decides when a request may take memory, so that no client can push a node over its
+//! memory limit.
 //!
-//! Memory is divided into budgets, called accounts. Each connection, call and watch is first charged to the account in [`open`],
-//! and is refused if it does not fit. A request may then wait at four stages. The order is fixed, so that two requests never
-//! wait for each other:
+//! Memory is divided into budgets, called accounts. Each connection, call and watch is first charged to the
+//! account in [`open`], and is refused if it does not fit. A request may then wait at four stages. The order
+//! is fixed, so that two requests never wait for each other:
 //!
 //! 1. [`input`], for the memory of its body.
 //! 2. [`elements`], for the memory of its decoded operations.
 //! 3. [`write_window`], for its turn to be replicated.
 //! 4. [`output`], for the memory of its reply.
 //!
-//! At each stage, connections take turns in a [`FairQueue`](aspen_store::memory::fair_queue::FairQueue), and small requests have
-//! a queue of their own. [`aspen_store::memory`] divides the node's memory among the accounts.
+//! At each stage, connections take turns in a [`FairQueue`](aspen_store::memory::fair_queue::FairQueue), and
+//! small requests have a queue of their own. [`aspen_store::memory`] divides the node's memory among the
+//! accounts.
 //!
 //! # Invariants
-//! If other requests wait for memory, a client that stops sending ([`stalls`]) or reading ([`sending`]) loses its memory within
-//! seconds.
+//! If other requests wait for memory, a client that stops sending ([`stalls`]) or reading ([`sending`]) loses
+//! its memory within seconds.
 
 pub(crate) mod body;
 pub(crate) mod elements;
@@ -26,8 +28,8 @@ pub(crate) mod sending;
 pub(crate) mod stalls;
 pub(crate) mod write_window;
 
-/// Whether `path` is the route of a put, a delete or a transaction. Read-only transactions count too, because the path does not
-/// tell them apart.
+/// Whether `path` is the route of a put, a delete or a transaction. Read-only transactions count too, because
+/// the path does not tell them apart.
 fn is_write(path: &str) -> bool {
     let of_gateway = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
     matches!(of_gateway.unwrap_or(path), "/write" | "kv/put" | "kv/deleterange" | "kv/txn")

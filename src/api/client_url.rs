@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer};
 /// Longest name in the DNS.
 const HOST_NAME_MAX_BYTES: usize = 253;
 
-/// A URL at which clients reach a node, in the form that etcd's clients accept: only a scheme, a host and a port.
+/// A URL at which clients reach a node, in the form that etcd's clients accept: only a scheme, a host and a
+/// port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientUrl {
     text: String,
@@ -21,7 +22,8 @@ pub struct ClientUrl {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowedHost(String);
 
-/// Why a text is not a valid [`ClientUrl`]. The messages leave the text out, because it may contain a password.
+/// Why a text is not a valid [`ClientUrl`]. The messages leave the text out, because it may contain a
+/// password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseClientUrlError {
     /// The scheme is missing, or is neither `http` nor `https`.
@@ -52,7 +54,8 @@ impl ClientUrl {
         &self.text
     }
 
-    /// Returns the host that a client expects in the server's certificate, or `None` if the URL does not use TLS.
+    /// Returns the host that a client expects in the server's certificate, or `None` if the URL does not use
+    /// TLS.
     pub fn tls_host(&self) -> Option<&str> {
         self.text.starts_with("https://").then_some(self.host.as_str())
     }
@@ -94,8 +97,8 @@ impl AllowedHost {
         (self.0 != "*").then(|| self.0.trim_matches(['[', ']']))
     }
 
-    /// Whether this entry matches the host `name`, which must not include a port. Case and trailing dots are ignored, and `*`
-    /// matches any name.
+    /// Whether this entry matches the host `name`, which must not include a port. Case and trailing dots are
+    /// ignored, and `*` matches any name.
     pub fn allows(&self, name: &str) -> bool {
         self.0 == "*" || self.0.eq_ignore_ascii_case(name.trim_end_matches('.'))
     }

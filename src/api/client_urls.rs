@@ -1,11 +1,12 @@
 //! Remembers the client URLs that each member has last advertised.
 //!
-//! The URLs are not in the Raft log, because older builds must be able to read its membership entries. Instead, each node lists
-//! its URLs in the status report that it gives the other members. Those members save the URLs in a file, so that they still know
-//! them while that node is down.
+//! The URLs are not in the Raft log, because older builds must be able to read its membership entries.
+//! Instead, each node lists its URLs in the status report that it gives the other members. Those members save
+//! the URLs in a file, so that they still know them while that node is down.
 //!
 //! # Invariants
-//! Only etcd's `MemberList` depends on the file. If the file is lost or corrupt, the URLs are fetched from the members again.
+//! Only etcd's `MemberList` depends on the file. If the file is lost or corrupt, the URLs are fetched from
+//! the members again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +20,8 @@ use aspen_service::Services;
 use aspen_store::files::disk::{RealDisk, replace_public_file};
 use futures::future::BoxFuture;
 
-/// Name of the file in the data directory that saves the members' client URLs. It is not created until a member advertises URLs.
+/// Name of the file in the data directory that saves the members' client URLs. It is not created until a
+/// member advertises URLs.
 const FILE_NAME: &str = "client-urls.json";
 
 /// Pause between two checks whether the members' client URLs have changed and must be saved again.
@@ -28,8 +30,8 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// The client URLs that each member advertises. Members that advertise nothing have no entry.
 type Urls = BTreeMap<NodeId, Vec<String>>;
 
-/// Looks up the client URLs that members advertise. It holds the URLs that were read from the file when this node started, and
-/// uses them for members that have not reported since.
+/// Looks up the client URLs that members advertise. It holds the URLs that were read from the file when this
+/// node started, and uses them for members that have not reported since.
 #[derive(Default)]
 pub struct ClientUrls(OnceLock<Urls>);
 
@@ -40,8 +42,8 @@ impl ClientUrls {
         reported.or_else(|| self.0.get()?.get(&node_id).cloned()).unwrap_or_default()
     }
 
-    /// Loads the saved client URLs from `data_dir`, and then rewrites their file whenever the members' URLs change. The future
-    /// completes only if a blocking task panics.
+    /// Loads the saved client URLs from `data_dir`, and then rewrites their file whenever the members' URLs
+    /// change. The future completes only if a blocking task panics.
     pub fn keep_saved<'a>(
         &'a self,
         services: &'a Services,

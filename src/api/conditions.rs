@@ -1,8 +1,8 @@
-//! Polls the node state that open streams depend on: permissions, contact with a leader, and readiness. One task polls for all
-//! streams.
+//! Polls the node state that open streams depend on: permissions, contact with a leader, and readiness. One
+//! task polls for all streams.
 //!
-//! An idle stream therefore needs no timer of its own. It wakes when that state changes or the settings are reloaded, and at
-//! each poll while the node has no leader or is not serving.
+//! An idle stream therefore needs no timer of its own. It wakes when that state changes or the settings are
+//! reloaded, and at each poll while the node has no leader or is not serving.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,16 @@ use tokio::sync::watch;
 
 use crate::{ApiState, Shared};
 
-/// Time between two polls of permissions, leader contact and readiness. An idle stream therefore notices a revocation within
-/// about this long after this node has applied it.
+/// Time between two polls of permissions, leader contact and readiness. An idle stream therefore notices a
+/// revocation within about this long after this node has applied it.
 const CONDITIONS_INTERVAL_MS: u64 = 1_000;
 
-/// A stream that requires a leader is ended once this many consecutive polls, one second apart, have found no leader. An
-/// election takes less time than that.
+/// A stream that requires a leader is ended once this many consecutive polls, one second apart, have found no
+/// leader. An election takes less time than that.
 pub(crate) const LEADERLESS_MAX_COUNT: u64 = 3;
 
-/// What open streams depend on, as of one poll: the revision of permissions, the contact with a leader, and readiness.
+/// What open streams depend on, as of one poll: the revision of permissions, the contact with a leader, and
+/// readiness.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
     /// The revision of users, roles and clients.
@@ -43,8 +44,9 @@ impl Subscription {
         *self.0.borrow()
     }
 
-    /// Waits until this node has had no leader, or has not been serving, for [`LEADERLESS_MAX_COUNT`] consecutive polls. Such a
-    /// node receives no new writes to pass on to streams. Polls before this call do not count.
+    /// Waits until this node has had no leader, or has not been serving, for [`LEADERLESS_MAX_COUNT`]
+    /// consecutive polls. Such a node receives no new writes to pass on to streams. Polls before this call do
+    /// not count.
     pub(crate) async fn stuck(mut self) {
         let mut earlier_count = self.latest().stuck_count;
         while self.latest().stuck_count < earlier_count + LEADERLESS_MAX_COUNT {
@@ -53,18 +55,20 @@ impl Subscription {
         }
     }
 
-    /// Waits until the polled `Conditions` change or the settings are reloaded. The first call may return spuriously. This
-    /// method is cancel safe.
+    /// Waits until the polled `Conditions` change or the settings are reloaded. The first call may return
+    /// spuriously. This method is cancel safe.
     pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
-            // The polling task has ended because the node is stopping. Never return: the shutdown ends every stream anyway.
+            // The polling task has ended because the node is stopping. Never return: the shutdown ends every
+            // stream anyway.
             std::future::pending::<()>().await;
         }
     }
 }
 
 impl Shared {
-    /// Subscribes to changes of permissions, leader contact and readiness. The first call spawns the task that polls them.
+    /// Subscribes to changes of permissions, leader contact and readiness. The first call spawns the task
+    /// that polls them.
     pub(crate) fn conditions(&self) -> Subscription {
         let start = || {
             let (sender, receiver) = watch::channel(Conditions::default().next(&self.api));
@@ -77,8 +81,8 @@ impl Shared {
 }
 
 impl ApiState {
-    /// Whether this node is ready for clients. `state` must be `Serving`, and the node must not be waiting to become a voter, or
-    /// for the setting `auth_enabled` to take effect.
+    /// Whether this node is ready for clients. `state` must be `Serving`, and the node must not be waiting to
+    /// become a voter, or for the setting `auth_enabled` to take effect.
     pub(crate) fn is_ready(&self, state: NodeState) -> bool {
         state == NodeState::Serving && !self.cluster.awaits_vote() && !self.access.awaits_auth()
     }
@@ -101,7 +105,8 @@ impl Conditions {
 async fn publish(api: ApiState, mut declared: Arc<Declared>, sender: watch::Sender<Conditions>) {
     while !sender.is_closed() {
         ticks::pause(Duration::from_millis(CONDITIONS_INTERVAL_MS)).await;
-        // A new `Arc` shows that the settings were reloaded. Streams must wake then, because the node's token may have changed.
+        // A new `Arc` shows that the settings were reloaded. Streams must wake then, because the node's token
+        // may have changed.
         let declared_before = std::mem::replace(&mut declared, api.access.declared());
         let before = *sender.borrow();
         let now = before.next(&api);

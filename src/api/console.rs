@@ -1,16 +1,16 @@
 //! Serves the web console, whose files in `src/api/console` are compiled into the binary.
 //!
 //! # Invariants
-//! The files are served without a token, so they contain nothing about the node or its cluster. The console gets all of that
-//! from the API, with the permissions of the person who uses it.
+//! The files are served without a token, so they contain nothing about the node or its cluster. The console
+//! gets all of that from the API, with the permissions of the person who uses it.
 
 use axum::http::{HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 
 use super::error::ApiError;
 
-/// The console's Content Security Policy. The page may load resources only from this node. It may not run inline code, turn
-/// strings into HTML, or be embedded in a frame.
+/// The console's Content Security Policy. The page may load resources only from this node. It may not run
+/// inline code, turn strings into HTML, or be embedded in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -21,8 +21,8 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (header::X_FRAME_OPTIONS, "DENY"),
     (header::REFERRER_POLICY, "same-origin"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    // Make the browser revalidate each file, so that it does not mix cached JavaScript modules with newer ones after the node is
-    // upgraded.
+    // Make the browser revalidate each file, so that it does not mix cached JavaScript modules with newer
+    // ones after the node is upgraded.
     (header::CACHE_CONTROL, "no-cache"),
 ];
 

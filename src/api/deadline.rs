@@ -1,8 +1,8 @@
-//! The timeout of a request. It is suspended while the request waits in a queue, and starts again from zero afterwards. It also
-//! restarts while the request's body keeps arriving.
+//! The timeout of a request. It is suspended while the request waits in a queue, and starts again from zero
+//! afterwards. It also restarts while the request's body keeps arriving.
 //!
-//! Time in a queue does not count, because a burst of requests may take minutes on a slow link. If a queue stalls, the queue
-//! itself fails its waiting requests, with an error that names the queue.
+//! Time in a queue does not count, because a burst of requests may take minutes on a slow link. If a queue
+//! stalls, the queue itself fails its waiting requests, with an error that names the queue.
 
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard};
@@ -12,12 +12,13 @@ use std::time::Duration;
 use tokio::task::coop;
 use tokio::time::Instant;
 
-/// The moment from which a request's timeout counts, or `None` while the request waits in a queue. A request waits in only one
-/// queue at a time.
+/// The moment from which a request's timeout counts, or `None` while the request waits in a queue. A request
+/// waits in only one queue at a time.
 #[derive(Debug)]
 pub(crate) struct Deadline(Mutex<Option<Instant>>);
 
-/// A guard that is held while a request waits in a queue. Dropping it restarts the request's timeout from zero.
+/// A guard that is held while a request waits in a queue. Dropping it restarts the request's timeout from
+/// zero.
 struct Suspension<'a>(&'a Deadline);
 
 impl Deadline {
@@ -25,18 +26,20 @@ impl Deadline {
         Self(Mutex::new(Some(began)))
     }
 
-    /// Runs `work`, and returns `None` if the request times out first. No timer is created if `work` completes at its first poll.
+    /// Runs `work`, and returns `None` if the request times out first. No timer is created if `work`
+    /// completes at its first poll.
     pub(crate) async fn limit<F: Future>(&self, timeout: Duration, work: Pin<&mut F>) -> Option<F::Output> {
         tokio::select! {
             biased;
             output = work => Some(output),
-            // Exempt the timer from Tokio's cooperative budget. Otherwise it would never fire if `work` used up that budget at
-            // each poll.
+            // Exempt the timer from Tokio's cooperative budget. Otherwise it would never fire if `work` used
+            // up that budget at each poll.
             () = coop::unconstrained(self.expiry(timeout)) => None,
         }
     }
 
-    /// Returns once the request has timed out. The timeout is suspended in a queue, and starts from zero after each such wait.
+    /// Returns once the request has timed out. The timeout is suspended in a queue, and starts from zero
+    /// after each such wait.
     async fn expiry(&self, timeout: Duration) {
         loop {
             let began = *self.lock();

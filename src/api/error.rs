@@ -258,7 +258,8 @@ impl ApiError {
         ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
     }
 
-    /// Returns the body of `cause`, whose code programs compare, with this error's message and further details.
+    /// Returns the body of `cause`, whose code programs compare, with this error's message and further
+    /// details.
     fn body_around(&self, cause: &Self) -> ErrorBody {
         let mut body = cause.body();
         body.message = self.to_string();
@@ -266,8 +267,8 @@ impl ApiError {
         body
     }
 
-    /// Returns the fields for `details` in the JSON error body, such as the limit that was exceeded. Empty for `Kv` and
-    /// `Cluster` errors, which build their own bodies.
+    /// Returns the fields for `details` in the JSON error body, such as the limit that was exceeded. Empty
+    /// for `Kv` and `Cluster` errors, which build their own bodies.
     fn details(&self) -> Map<String, Value> {
         let fields: Vec<(&str, Value)> = match self {
             Self::BadJson(error) => {
@@ -308,7 +309,8 @@ impl ApiError {
     }
 }
 
-/// Returns the node IDs, durations and counts of an `AgentError`, as fields for `details` in the JSON error body.
+/// Returns the node IDs, durations and counts of an `AgentError`, as fields for `details` in the JSON error
+/// body.
 fn agent_details(error: &AgentError) -> Vec<(&'static str, Value)> {
     match error {
         AgentError::Unreachable { node_id, since_ms, .. } => {

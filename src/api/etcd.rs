@@ -1,7 +1,7 @@
 //! Implements etcd's API, version 3: as gRPC, and as JSON under `/v3/`.
 //!
-//! Each method has one handler function, which both [`grpc`] and [`gateway`] call. Method names, error codes and error messages
-//! match etcd's, because clients rely on them. `docs/etcd.md` lists the differences.
+//! Each method has one handler function, which both [`grpc`] and [`gateway`] call. Method names, error codes
+//! and error messages match etcd's, because clients rely on them. `docs/etcd.md` lists the differences.
 
 mod anonymous;
 mod auth;
@@ -52,12 +52,13 @@ use crate::auth::authenticate::{Caller, Credentials};
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// The etcd version that the node reports. Clients choose features by it: kubeadm refuses versions below 3.5.24, and a
-/// Kubernetes API server requests watch progress from 3.5.13 on. Reporting 3.6 would make clients expect downgrades and further
-/// status fields.
+/// The etcd version that the node reports. Clients choose features by it: kubeadm refuses versions below
+/// 3.5.24, and a Kubernetes API server requests watch progress from 3.5.13 on. Reporting 3.6 would make
+/// clients expect downgrades and further status fields.
 pub(crate) const ETCD_VERSION: &str = "3.5.24";
 
-/// Time that a request with the metadata `hasleader` waits for this node to have a leader. An election usually takes less.
+/// Time that a request with the metadata `hasleader` waits for this node to have a leader. An election
+/// usually takes less.
 const LEADER_WAIT_MS: u64 = 3_000;
 
 /// Pause between two checks for a leader.
@@ -69,14 +70,14 @@ const LEADER_POLL_INTERVAL_MS: u64 = 20;
 pub(crate) struct Etcd(pub(crate) Arc<Shared>);
 
 impl Shared {
-    /// Returns the services for keys, leases and users. Fails with the hiqlite backend, which has no such services and so does
-    /// not serve etcd's API.
+    /// Returns the services for keys, leases and users. Fails with the hiqlite backend, which has no such
+    /// services and so does not serve etcd's API.
     pub(crate) fn service(&self) -> Result<&Services, Refusal> {
         self.service_for("the etcd API")
     }
 
-    /// Returns the services for keys, leases and users. The hiqlite backend has none, and then the error names `operation` as
-    /// unsupported.
+    /// Returns the services for keys, leases and users. The hiqlite backend has none, and then the error
+    /// names `operation` as unsupported.
     pub(crate) fn service_for(&self, operation: &str) -> Result<&Services, Refusal> {
         self.api.service.as_ref().ok_or_else(|| {
             let backend = "hiqlite".to_owned();
@@ -86,9 +87,9 @@ impl Shared {
 }
 
 impl Etcd {
-    /// Identifies the sender of a request. If the client requires a leader (`hasleader`), first waits up to `LEADER_WAIT_MS` for
-    /// one, and fails with `NoQuorum` if there is still none. Waiting helps because a newly started node finds its leader in a
-    /// moment, and some clients do not retry.
+    /// Identifies the sender of a request. If the client requires a leader (`hasleader`), first waits up to
+    /// `LEADER_WAIT_MS` for one, and fails with `NoQuorum` if there is still none. Waiting helps because a
+    /// newly started node finds its leader in a moment, and some clients do not retry.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let mut began = None;
         while credentials.needs_leader && !self.service()?.replica.has_leader() {
@@ -101,7 +102,8 @@ impl Etcd {
         self.caller(credentials)
     }
 
-    /// Fetches the current users and roles from the leader, so that this node sees changes to them that it has not applied yet.
+    /// Fetches the current users and roles from the leader, so that this node sees changes to them that it
+    /// has not applied yet.
     async fn refresh_auth(&self) -> Result<(), Refusal> {
         Ok(self.service()?.leader_reads.refresh().await.map(drop)?)
     }
@@ -113,8 +115,8 @@ impl Etcd {
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
-    /// Builds a response header with this node's newest applied revision. If this node has already passed a newer revision from
-    /// the leader on to a client, the header has that newer revision instead.
+    /// Builds a response header with this node's newest applied revision. If this node has already passed a
+    /// newer revision from the leader on to a client, the header has that newer revision instead.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
         self.service()?
             .leader_reads
@@ -122,14 +124,16 @@ impl Etcd {
             .map_or_else(|| self.header_applied(), |shown| self.header(shown))
     }
 
-    /// Builds a response header with this node's newest applied revision. Used for responses that describe this node's own state.
+    /// Builds a response header with this node's newest applied revision. Used for responses that describe
+    /// this node's own state.
     fn header_applied(&self) -> Result<Option<ResponseHeader>, Refusal> {
         let revision: Revision = self.service()?.replica.reader().revision();
         self.header(revision)
     }
 }
 
-/// Builds the table of all etcd methods that this node serves. [`crate::auth::policy`] says who may call each.
+/// Builds the table of all etcd methods that this node serves. [`crate::auth::policy`] says who may call
+/// each.
 pub(crate) fn methods() -> Methods {
     Methods::default()
         .keys::<_, RangeResponse, _, _>("etcdserverpb.KV/Range", &["kv/range"], kv::range)

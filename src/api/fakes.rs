@@ -141,7 +141,8 @@ impl KeyValueStore for FakeStore {
     }
 }
 
-/// A fake cluster as seen from node 1. `serving` creates one in which node 1 is the leader and node 2 is a learner.
+/// A fake cluster as seen from node 1. `serving` creates one in which node 1 is the leader and node 2 is a
+/// learner.
 pub(crate) struct FakeCluster(pub(crate) Mutex<ClusterStatus>);
 
 pub(crate) fn status(state: NodeState) -> ClusterStatus {
@@ -284,8 +285,8 @@ impl PeerExchange for FakePeers {
     }
 }
 
-/// A fake of the members' agents, which answer administrative requests. `ask` on node 2 returns the result stored in this
-/// struct, if there is one. Every other `ask` fails with `NotAMember`.
+/// A fake of the members' agents, which answer administrative requests. `ask` on node 2 returns the result
+/// stored in this struct, if there is one. Every other `ask` fails with `NotAMember`.
 #[derive(Default)]
 pub(crate) struct FakeAgents(pub(crate) Mutex<Option<Result<AgentReply, AgentError>>>);
 

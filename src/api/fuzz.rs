@@ -1,4 +1,5 @@
-//! A fuzz target of `fuzz/`, which sends arbitrary bytes on a connection to the HTTP API and checks the responses.
+//! A fuzz target of `fuzz/`, which sends arbitrary bytes on a connection to the HTTP API and checks the
+//! responses.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -67,7 +68,8 @@ fn server() -> (Runtime, Router) {
 
 /// Sends `input` as the entire content of one connection, and returns whether the first request succeeded.
 ///
-/// Panics if a response has status 500, or if an error response has a body that is not JSON with an error code.
+/// Panics if a response has status 500, or if an error response has a body that is not JSON with an error
+/// code.
 pub fn http_request(input: &[u8]) -> bool {
     let answers = SERVER.with(|server_once| {
         let (runtime, router) = server_once.get_or_init(server);
@@ -91,13 +93,14 @@ pub fn http_request(input: &[u8]) -> bool {
 async fn talk(router: Router, input: &[u8]) -> Vec<u8> {
     let (server, client) = tokio::io::duplex(STREAM_BYTES);
     let (mut reader, mut writer) = tokio::io::split(client);
-    // The client sends all requests without waiting for responses, and then closes its side. `half_close` makes the server
-    // answer all of them anyway.
+    // The client sends all requests without waiting for responses, and then closes its side. `half_close`
+    // makes the server answer all of them anyway.
     let serve = http1::Builder::new()
         .half_close(true)
         .serve_connection(TokioIo::new(server), TowerToHyperService::new(router));
     let send = async {
-        // Ignore write errors, because the server may close the connection before it has read all of the input.
+        // Ignore write errors, because the server may close the connection before it has read all of the
+        // input.
         writer.write_all(input).await.ok();
         writer.shutdown().await.ok();
     };
@@ -114,8 +117,9 @@ struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    /// Parses the next HTTP response from `rest`, and advances `rest` past it. Returns `None` if no complete response head is
-    /// left. If the bytes that follow do not match `Content-Length`, returns an empty body and discards all of `rest`.
+    /// Parses the next HTTP response from `rest`, and advances `rest` past it. Returns `None` if no complete
+    /// response head is left. If the bytes that follow do not match `Content-Length`, returns an empty body
+    /// and discards all of `rest`.
     fn take(rest: &mut &'a [u8]) -> Option<Self> {
         let head_bytes = rest.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
         let (head, behind) = rest.split_at(head_bytes);

@@ -1,16 +1,18 @@
 //! Serves the client port: Aspen's HTTP API and etcd's API, for clients, operators and probes.
 //!
-//! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or [`PeerExchange`]), and map the
-//! result. etcd's API and authentication also read the state through `aspen_store`. Most responses are JSON, but not those of
-//! gRPC, event streams, metrics, named health checks, backups and the console. The module `error` maps failures to status codes
-//! for Aspen's API, and `refusal` does so for etcd's API. [`aspen_model::json`] defines the JSON bodies.
+//! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or
+//! [`PeerExchange`]), and map the result. etcd's API and authentication also read the state through
+//! `aspen_store`. Most responses are JSON, but not those of gRPC, event streams, metrics, named health
+//! checks, backups and the console. The module `error` maps failures to status codes for Aspen's API, and
+//! `refusal` does so for etcd's API. [`aspen_model::json`] defines the JSON bodies.
 //!
 //! # Invariants
 //!
-//! - The memory that clients can make the node hold is limited. It counts against memory budgets, called accounts
-//!   (`admission.rs`), except for small items such as error responses.
-//! - A request may first wait in the admission queues. After that, its reply begins within [`limits::HTTP_REQUEST_TIMEOUT_MS`].
-//!   The exceptions are defragmentation, and locks and elections, which wait for other clients.
+//! - The memory that clients can make the node hold is limited. It counts against memory budgets, called
+//!   accounts (`admission.rs`), except for small items such as error responses.
+//! - A request may first wait in the admission queues. After that, its reply begins within
+//!   [`limits::HTTP_REQUEST_TIMEOUT_MS`]. The exceptions are defragmentation, and locks and elections, which
+//!   wait for other clients.
 //! - The number of connections is limited, and each wait on a connection has a timeout; see [`serve`].
 
 // The future of a write is not boxed, so its type is nested too deeply for the compiler's default limit.
@@ -96,26 +98,27 @@ use aspen_store::memory::MemorySizes;
 use aspen_store::memory::fair_queue::Flow;
 use aspen_store::runtime::boxed_in_place;
 
-/// Maximum length of an HTTP request's head (its request line and headers). It is sixteen times the longest bearer token. With
-/// this limit, the heads on all unauthenticated connections together take at most 32 MiB.
+/// Maximum length of an HTTP request's head (its request line and headers). It is sixteen times the longest
+/// bearer token. With this limit, the heads on all unauthenticated connections together take at most 32 MiB.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
 
-/// Maximum number of logins in progress on the whole node, not counting the one login that is reserved for each connection. The
-/// limit is needed because anyone may try to log in. The request bodies of this many logins take 32 MiB.
+/// Maximum number of logins in progress on the whole node, not counting the one login that is reserved for
+/// each connection. The limit is needed because anyone may try to log in. The request bodies of this many
+/// logins take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
 
-/// Maximum number of gRPC health calls in progress on the whole node, not counting the few that are reserved for each
-/// connection. A proxy may need more than those, because it sends many calls on one connection.
+/// Maximum number of gRPC health calls in progress on the whole node, not counting the few that are reserved
+/// for each connection. A proxy may need more than those, because it sends many calls on one connection.
 const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
-/// Number of extra connections that operators may open after the node has reached its connection limit. They keep `aspen
-/// status`, `aspen doctor` and `aspen backup` working.
+/// Number of extra connections that operators may open after the node has reached its connection limit. They
+/// keep `aspen status`, `aspen doctor` and `aspen backup` working.
 const OPERATOR_SLOTS_COUNT: usize = 16;
 
-/// The reply to clients of etcd's API v2. It is plain text, as in etcd, because these clients would read status 404 with any
-/// JSON body as "key not found".
+/// The reply to clients of etcd's API v2. It is plain text, as in etcd, because these clients would read
+/// status 404 with any JSON body as "key not found".
 const NO_API_V2: &str =
     "404 page not found: Aspen serves etcd's API v3, and not v2. Set the client to use v3\n";
 
@@ -127,7 +130,8 @@ pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 pub struct ApiState {
     /// The backend's interface for reading and writing keys.
     pub kv: Arc<dyn KeyValueStore>,
-    /// The services that implement etcd's API, leases, watches and users. It is `None` with the hiqlite backend.
+    /// The services that implement etcd's API, leases, watches and users. It is `None` with the hiqlite
+    /// backend.
     pub service: Option<Services>,
     /// The backend's interface for the cluster's status and for membership changes.
     pub cluster: Arc<dyn ClusterController>,
@@ -145,8 +149,8 @@ pub struct ApiState {
     pub stopping: CancellationToken,
     /// The tokens and public keys with which clients may access this node.
     pub access: AccessList,
-    /// The host names that are allowed in the `Host` header of a request that needs no token and has no TLS. `localhost` and IP
-    /// addresses are allowed too.
+    /// The host names that are allowed in the `Host` header of a request that needs no token and has no TLS.
+    /// `localhost` and IP addresses are allowed too.
     pub host_names: Vec<AllowedHost>,
     /// The client URLs that each member has advertised, for the member list.
     pub client_urls: Arc<ClientUrls>,
@@ -178,15 +182,16 @@ impl Bounds {
         }
     }
 
-    /// How long a request may wait in a queue that makes no progress. This must be shorter than the request timeout. Otherwise
-    /// the requests ahead in the queue would time out first. The queue would count that as progress, and the wait would
-    /// continue.
+    /// How long a request may wait in a queue that makes no progress. This must be shorter than the request
+    /// timeout. Otherwise the requests ahead in the queue would time out first. The queue would count that as
+    /// progress, and the wait would continue.
     fn wait(&self) -> Duration {
         self.request_timeout * 4 / 5
     }
 }
 
-/// The state that all request handlers share: the node's components, and the API's limits, queues and metrics.
+/// The state that all request handlers share: the node's components, and the API's limits, queues and
+/// metrics.
 struct Shared {
     api: ApiState,
     bounds: Bounds,
@@ -206,19 +211,21 @@ struct Shared {
     replies: Arc<ReplyMemory>,
     /// Uses blocking threads to decompress long request bodies, count their list elements and parse them.
     parsing: Offload,
-    /// Runs calls with many operations on blocking threads. These calls have their own queue, because they would use up their
-    /// timeouts if they waited in the queue of `parsing`.
+    /// Runs calls with many operations on blocking threads. These calls have their own queue, because they
+    /// would use up their timeouts if they waited in the queue of `parsing`.
     large_calls: Offload,
     methods: etcd::Methods,
     request_metrics: RequestMetrics,
     tunnel_metrics: TunnelMetrics,
     own_cluster: OwnCluster,
     usage_turns: http::usage::Turns,
-    /// Held while a connection's Unix user is looked up in the kernel's socket table, so that one lookup runs at a time.
+    /// Held while a connection's Unix user is looked up in the kernel's socket table, so that one lookup runs
+    /// at a time.
     caller_lookups: Mutex<()>,
     /// Limits how many checks of `/livez` and `/readyz` wait for a read at a time.
     check_reads: Semaphore,
-    /// Whether the last read by a health check failed. Index 0 is for linearizable reads, and index 1 for serializable reads.
+    /// Whether the last read by a health check failed. Index 0 is for linearizable reads, and index 1 for
+    /// serializable reads.
     has_check_read_failed: [AtomicBool; 2],
     /// Held while a defragmentation runs, so that only one runs at a time.
     defragmenting: Arc<Mutex<()>>,
@@ -235,7 +242,8 @@ impl Shared {
     }
 }
 
-/// Answers all requests on the client port, both to etcd's methods and to Aspen's own routes. Clones share the same state.
+/// Answers all requests on the client port, both to etcd's methods and to Aspen's own routes. Clones share
+/// the same state.
 #[derive(Clone)]
 pub struct Api {
     shared: Arc<Shared>,
@@ -291,8 +299,8 @@ impl Api {
         self.shared.open.try_charge(Priority::Connection, CONNECTION_BYTES)
     }
 
-    /// Answers a request, or refuses it if the node has no memory for it. The call's memory is reserved before its future is
-    /// created, because one read from a socket can deliver hundreds of requests.
+    /// Answers a request, or refuses it if the node has no memory for it. The call's memory is reserved
+    /// before its future is created, because one read from a socket can deliver hundreds of requests.
     fn answer(
         self,
         connection: Arc<Connection>,
@@ -322,7 +330,8 @@ impl Api {
             .right_future()
     }
 
-    /// Builds the error response for a call that the node has no memory for: a gRPC status for a gRPC request, and otherwise JSON.
+    /// Builds the error response for a call that the node has no memory for: a gRPC status for a gRPC
+    /// request, and otherwise JSON.
     fn refuse_call(&self, full: ApiError, connection: &Connection, request: &Request) -> Response {
         if !middleware::is_grpc(request.headers()) {
             return full.into_response();
@@ -334,8 +343,8 @@ impl Api {
         })
     }
 
-    /// Runs the handler of a request. etcd's methods are looked up in a table and bypass axum's router, which allocates 17 times
-    /// for each request.
+    /// Runs the handler of a request. etcd's methods are looked up in a table and bypass axum's router, which
+    /// allocates 17 times for each request.
     async fn dispatch(self, connection: Arc<Connection>, mut request: Request) -> Response {
         let sender = Credentials::of(&request, connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
@@ -370,8 +379,8 @@ pub fn etcd_paths() -> Vec<String> {
 
 /// Returns the routes for health probes and `/version`. Both the client port and the metrics port serve them.
 fn probes() -> Router<Arc<Shared>> {
-    // Serve OPTIONS like GET, because HAProxy's health checks use OPTIONS and need the probe's real status. `MethodFilter::GET`
-    // also matches HEAD.
+    // Serve OPTIONS like GET, because HAProxy's health checks use OPTIONS and need the probe's real status.
+    // `MethodFilter::GET` also matches HEAD.
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     Router::new()
         .route("/health", on(methods, http::health::health))
@@ -436,7 +445,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/openapi.json", get(openapi::description))
         .fallback(middleware::unknown_path)
         .method_not_allowed_fallback(middleware::wrong_method)
-        // Keep all middleware in this one layer, because each layer clones the services inside it for every request.
+        // Keep all middleware in this one layer, because each layer clones the services inside it for every
+        // request.
         .layer(from_fn_with_state(shared.clone(), middleware::layer))
         .with_state(shared)
 }

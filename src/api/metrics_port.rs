@@ -1,12 +1,14 @@
-//! Serves the port of the setting `metrics_addr`: probes and metrics over plain HTTP, without a token or a certificate.
+//! Serves the port of the setting `metrics_addr`: probes and metrics over plain HTTP, without a token or a
+//! certificate.
 //!
 //! The port has its own routes, so no key and no administrative operation can be reached through it.
 //!
 //! # Invariants
 //!
 //! - A connection serves one request, and stays open for at most `CONNECTION_TIMEOUT_MS`.
-//! - At most `CONNECTIONS_MAX_COUNT` connections are open, and at most `CONNECTIONS_OF_SOURCE_MAX_COUNT` from one address. A new
-//!   connection that exceeds a limit closes the oldest connection under that limit, so idle connections never keep a probe out.
+//! - At most `CONNECTIONS_MAX_COUNT` connections are open, and at most `CONNECTIONS_OF_SOURCE_MAX_COUNT` from
+//!   one address. A new connection that exceeds a limit closes the oldest connection under that limit, so
+//!   idle connections never keep a probe out.
 //! - Each page of metrics is rendered at most once in `PAGE_MAX_AGE_MS`, and its readers share the bytes.
 
 use std::collections::VecDeque;
@@ -30,17 +32,20 @@ use crate::http::health;
 use crate::middleware;
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Source};
 
-/// Maximum number of open connections on the metrics port. Probes and scrapers need only a few, each for a moment.
+/// Maximum number of open connections on the metrics port. Probes and scrapers need only a few, each for a
+/// moment.
 const CONNECTIONS_MAX_COUNT: usize = 256;
 
-/// Maximum number of open connections from one address. At this limit, a new connection closes the oldest one from the same
-/// address, so a flood from one address cannot take over the port.
+/// Maximum number of open connections from one address. At this limit, a new connection closes the oldest one
+/// from the same address, so a flood from one address cannot take over the port.
 const CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = 32;
 
-/// Maximum lifetime of a connection. It covers receiving the request, a health check that waits for a read, and sending the reply.
+/// Maximum lifetime of a connection. It covers receiving the request, a health check that waits for a read,
+/// and sending the reply.
 const CONNECTION_TIMEOUT_MS: u64 = 15_000;
 
-/// Time for which a rendered page of metrics is cached. Each rendering takes a millisecond on a CPU core that also serves clients.
+/// Time for which a rendered page of metrics is cached. Each rendering takes a millisecond on a CPU core that
+/// also serves clients.
 const PAGE_MAX_AGE_MS: u64 = 250;
 
 const _: () = assert!(2 * limits::REQUEST_TIMEOUT_MS < CONNECTION_TIMEOUT_MS);

@@ -1,5 +1,5 @@
-//! The middleware around every handler. It checks that the sender may access this node, enforces the timeout, and logs and
-//! counts the response. It also answers requests that have no handler.
+//! The middleware around every handler. It checks that the sender may access this node, enforces the timeout,
+//! and logs and counts the response. It also answers requests that have no handler.
 
 pub(crate) mod cluster_id;
 mod cross_site;
@@ -32,8 +32,8 @@ use crate::auth::policy::{Audience, MONITORING_PATHS, Policy};
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
-/// Paths that need no token. A probe reveals only whether the node is alive or ready, and the console's files and the
-/// OpenAPI description are the same on every node.
+/// Paths that need no token. A probe reveals only whether the node is alive or ready, and the console's files
+/// and the OpenAPI description are the same on every node.
 const OPEN_PATHS: [&str; 8] = [
     "/livez",
     "/livez/{check}",
@@ -49,25 +49,25 @@ const OPEN_PATHS: [&str; 8] = [
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
-/// The routes of Aspen's own API whose requests are logged if they are slow. Most other routes are expected to take long,
-/// because they wait for other members or transfer much data.
+/// The routes of Aspen's own API whose requests are logged if they are slow. Most other routes are expected
+/// to take long, because they wait for other members or transfer much data.
 const FAST_PATHS: [&str; 6] =
     ["/read", "/write", "/history", "/leases", "/leases/{id}", "/leases/{id}/renew"];
 
-/// How long a request with an unknown client token may wait while this node fetches the leader's list of clients. The token may
-/// belong to a client that was just added.
+/// How long a request with an unknown client token may wait while this node fetches the leader's list of
+/// clients. The token may belong to a client that was just added.
 const NEW_CLIENT_WAIT_MS: u64 = 1_000;
 
-/// The middleware for the routes of Aspen's own API. It checks the sender's credentials and permissions, runs the handler, and
-/// logs and counts the response.
+/// The middleware for the routes of Aspen's own API. It checks the sender's credentials and permissions, runs
+/// the handler, and logs and counts the response.
 pub(crate) async fn layer(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
     request: Request,
     next: Next,
 ) -> Response {
-    // Label the metrics with the matched route. If the request's own path were the label, unauthenticated clients could create
-    // any number of labels.
+    // Label the metrics with the matched route. If the request's own path were the label, unauthenticated
+    // clients could create any number of labels.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     let is_open = route.is_some_and(|route| OPEN_PATHS.contains(&route));
@@ -85,8 +85,8 @@ pub(crate) async fn layer(
     enter(shared, route, kind, sender, request, handler).await.0
 }
 
-/// Checks that the sender may access this node, runs `handler`, and logs and counts the response. Returns the response, and the
-/// time since the request arrived.
+/// Checks that the sender may access this node, runs `handler`, and logs and counts the response. Returns the
+/// response, and the time since the request arrived.
 pub(crate) async fn enter<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
@@ -109,15 +109,16 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let admitted = admit(shared, route, kind, &head, sender).await;
     let mut response = match admitted {
         Ok(()) => {
-            // Mark the connection as authenticated, unless the request is a probe or a login. Anyone may send those.
+            // Mark the connection as authenticated, unless the request is a probe or a login. Anyone may send
+            // those.
             if !matches!(kind, Kind::Probes | Kind::LogsIn) {
                 sender.connection.note_authenticated();
             }
             let answered =
                 answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
             let mut response = answered.unwrap_or_else(refuse);
-            // Add the cluster ID header, except for probes and gRPC. Probes must reveal nothing to unauthenticated clients, and
-            // etcd's messages already contain the cluster ID.
+            // Add the cluster ID header, except for probes and gRPC. Probes must reveal nothing to
+            // unauthenticated clients, and etcd's messages already contain the cluster ID.
             if kind != Kind::Probes
                 && !is_grpc
                 && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
@@ -145,8 +146,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     (response, elapsed)
 }
 
-/// Logs a response and counts it in the metrics. Also adds the request ID header if the client has sent an ID or the response is
-/// an error.
+/// Logs a response and counts it in the metrics. Also adds the request ID header if the client has sent an ID
+/// or the response is an error.
 fn note(
     shared: &Shared,
     route: Option<&str>,
@@ -155,8 +156,8 @@ fn note(
     elapsed: Duration,
     response: &mut Response,
 ) {
-    // Every error response gets a request ID, so that an operator can find it in the log. Other responses have an ID only if the
-    // client has sent one.
+    // Every error response gets a request ID, so that an operator can find it in the log. Other responses
+    // have an ID only if the client has sent one.
     let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
     let request_id = sent_id.or_else(|| is_error.then(RequestId::new));
     let id = request_id.as_ref().map(RequestId::as_str);
@@ -185,8 +186,8 @@ async fn answer<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_open = kind == Kind::Probes;
-    // A connection beyond the connection limit normally serves only probes, monitoring and operators. But if the node requires a
-    // token, `admit` has already verified the sender, and the request is served anyway.
+    // A connection beyond the connection limit normally serves only probes, monitoring and operators. But if
+    // the node requires a token, `admit` has already verified the sender, and the request is served anyway.
     let has_shown_token = shared.api.access.needs_token();
     if sender.connection.is_for_probe
         && !is_open
@@ -220,10 +221,11 @@ async fn answer<F: Future<Output = Response>>(
     }
 }
 
-/// Lets an operator use a connection that exceeds the node's connection limit, by giving it a reserved slot if one is free.
-/// Returns whether the connection now has such a slot.
+/// Lets an operator use a connection that exceeds the node's connection limit, by giving it a reserved slot
+/// if one is free. Returns whether the connection now has such a slot.
 ///
-/// Requests to the routes that applications use never get a slot: `FAST_PATHS`, `/watch`, and etcd's methods except the JSON login.
+/// Requests to the routes that applications use never get a slot: `FAST_PATHS`, `/watch`, and etcd's methods
+/// except the JSON login.
 async fn take_operator_slot(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
     let is_of_applications = |route: &str| {
         (is_etcd_route(route) && route != "/v3/auth/authenticate")
@@ -239,8 +241,8 @@ async fn take_operator_slot(shared: &Shared, route: Option<&str>, sender: &Crede
     own.get().is_some() || slot.is_ok_and(|slot| own.set(slot).is_ok())
 }
 
-/// Refuses a request whose sender may not access this node at all, for example because its token is missing or invalid. The
-/// route's [`Policy`] later decides what an admitted sender may do.
+/// Refuses a request whose sender may not access this node at all, for example because its token is missing
+/// or invalid. The route's [`Policy`] later decides what an admitted sender may do.
 async fn admit(
     shared: &Shared,
     route: Option<&str>,
@@ -253,8 +255,9 @@ async fn admit(
     }
     let access = &shared.api.access;
     let channel = &credentials.connection.channel;
-    // If the request needs no token, refuse it if it comes from another site's web page. Otherwise any page could get access
-    // just because the browser runs on this machine, has a client certificate, or uses a tunnel.
+    // If the request needs no token, refuse it if it comes from another site's web page. Otherwise any page
+    // could get access just because the browser runs on this machine, has a client certificate, or uses a
+    // tunnel.
     let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
     if !needs_token {
         cross_site::refuse(head, channel, &shared.api.host_names)?;
@@ -273,8 +276,8 @@ async fn admit(
                 problem: "this node requires a token, but the request has none",
             });
         }
-        // This node has no cluster, for example because its data was wiped. It cannot know whether the client's token is valid,
-        // so it reports that it is not initialized.
+        // This node has no cluster, for example because its data was wiped. It cannot know whether the
+        // client's token is valid, so it reports that it is not initialized.
         (Who::Nobody(_), Some(token))
             if looks_like_client_token(token)
                 && shared.api.cluster.status().state == NodeState::WaitingForInit =>
@@ -295,9 +298,9 @@ async fn admit(
     Ok(shared.ensure_admitted(&caller)?)
 }
 
-/// If `token` looks like a client's token but this node does not know it, asks the leader for the current list of clients.
-/// Anyone can send such a token, so these lookups count against the node's limit on concurrent logins. At that limit, the lookup
-/// is skipped.
+/// If `token` looks like a client's token but this node does not know it, asks the leader for the current
+/// list of clients. Anyone can send such a token, so these lookups count against the node's limit on
+/// concurrent logins. At that limit, the lookup is skipped.
 pub(crate) async fn refresh_for_unknown_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service
         && looks_like_client_token(token)
@@ -336,7 +339,8 @@ pub(crate) async fn wrong_method(method: Method, uri: Uri) -> ApiError {
     ApiError::WrongMethod { path: uri.path().to_owned(), method }
 }
 
-/// Marks a watch stream that was not admitted, because its login has ended. Its handler must only cancel its watches.
+/// Marks a watch stream that was not admitted, because its login has ended. Its handler must only cancel its
+/// watches.
 #[derive(Clone, Copy)]
 pub(crate) struct EndedLogin;
 
@@ -349,9 +353,10 @@ pub(crate) enum Kind {
     Watches,
     /// The method has no timeout, because it waits for a lock, an election or a defragmentation.
     Waits,
-    /// The method logs a user in, and returns the token that other methods require. So it needs no credentials itself.
+    /// The method logs a user in, and returns the token that other methods require. So it needs no
+    /// credentials itself.
     LogsIn,
-    /// Anyone may call the method, without credentials. It is either a health check, which reveals only whether the node is
-    /// ready, or one of `OPEN_PATHS`.
+    /// Anyone may call the method, without credentials. It is either a health check, which reveals only
+    /// whether the node is ready, or one of `OPEN_PATHS`.
     Probes,
 }

@@ -1,4 +1,5 @@
-//! Converts Aspen's errors to the codes and texts that etcd sends. etcd's clients compare the texts, so the texts must not change.
+//! Converts Aspen's errors to the codes and texts that etcd sends. etcd's clients compare the texts, so the
+//! texts must not change.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,14 +13,16 @@ use serde_json::json;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-/// The gRPC metadata key for Aspen's own error message. It is set when the status itself carries etcd's text for the error.
+/// The gRPC metadata key for Aspen's own error message. It is set when the status itself carries etcd's text
+/// for the error.
 const REASON: &str = "aspen-reason";
 
-/// The longest error message in the gRPC metadata `aspen-reason`. A message may quote a long key, and clients close the
-/// connection if they receive a long header.
+/// The longest error message in the gRPC metadata `aspen-reason`. A message may quote a long key, and clients
+/// close the connection if they receive a long header.
 const REASON_MAX_BYTES: usize = 1_024;
 
-/// An error text that makes etcd's Go client retry any call, even a write. So it must be sent only if the call had no effect.
+/// An error text that makes etcd's Go client retry any call, even a write. So it must be sent only if the
+/// call had no effect.
 const NO_CONNECTION: &str = "there is no connection available";
 
 /// Why one of etcd's methods failed.
@@ -31,8 +34,9 @@ pub(crate) enum Refusal {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The node had no memory for the call, so the call had no effect. The gRPC code is `UNAVAILABLE`, because etcd's Go client
-    /// retries reads and streams only after that code. For a write, [`Self::of_write`] chooses a different code.
+    /// The node had no memory for the call, so the call had no effect. The gRPC code is `UNAVAILABLE`,
+    /// because etcd's Go client retries reads and streams only after that code. For a write,
+    /// [`Self::of_write`] chooses a different code.
     #[error("{0}")]
     NoMemory(String),
     /// An error that exists only in etcd's API.
@@ -44,7 +48,8 @@ pub(crate) enum Refusal {
 #[derive(Debug, thiserror::Error)]
 #[error("{opening} {attempt}")]
 pub(crate) struct Denied {
-    /// The underlying error. The JSON error response takes its suggested action and its other fields from this error.
+    /// The underlying error. The JSON error response takes its suggested action and its other fields from
+    /// this error.
     pub(crate) cause: Box<AuthError>,
     /// The start of the message, which names the sender.
     pub(crate) opening: String,
@@ -57,14 +62,15 @@ impl Refusal {
         Self::Kv(KvError::Stopping { reason: "shutdown was requested".to_owned() })
     }
 
-    /// The error for a call that has not begun, because the node is cut off or at its connection limit. The client
-    /// retries on another member.
+    /// The error for a call that has not begun, because the node is cut off or at its connection limit. The
+    /// client retries on another member.
     pub(crate) fn no_connection(reason: String) -> Self {
         Self::Status(with_reason(Status::unavailable(NO_CONNECTION), reason))
     }
 
-    /// Converts this error for use in the response to a write. An out-of-memory error gets the code `RESOURCE_EXHAUSTED`,
-    /// because after `UNAVAILABLE` the client could not know whether the write took effect. Other errors are unchanged.
+    /// Converts this error for use in the response to a write. An out-of-memory error gets the code
+    /// `RESOURCE_EXHAUSTED`, because after `UNAVAILABLE` the client could not know whether the write took
+    /// effect. Other errors are unchanged.
     pub(crate) fn of_write(self) -> Self {
         match self {
             Self::NoMemory(message) => Status::resource_exhausted(message).into(),
@@ -76,8 +82,8 @@ impl Refusal {
         }
     }
 
-    /// Whether the request was refused because users or roles changed after its permissions were checked. Such a request can be
-    /// sent again.
+    /// Whether the request was refused because users or roles changed after its permissions were checked.
+    /// Such a request can be sent again.
     pub(crate) fn is_outdated(&self) -> bool {
         matches!(self, Self::Kv(KvError::Auth(AuthError::Outdated)))
     }
@@ -110,8 +116,8 @@ impl From<Refusal> for Status {
     }
 }
 
-/// Shortens a JSON parse error that quotes a long string, by cutting out the middle of its message. Error responses count
-/// against no memory limit, so they must be small.
+/// Shortens a JSON parse error that quotes a long string, by cutting out the middle of its message. Error
+/// responses count against no memory limit, so they must be small.
 pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
     let text = error.to_string();
     if text.len() <= REASON_MAX_BYTES {
@@ -212,8 +218,8 @@ fn code_of(error: &KvError) -> Code {
         | KvError::TooManyLeases { .. }
         | KvError::RangeTooLarge { .. }
         | KvError::HistoryTooLong { .. } => Code::ResourceExhausted,
-        // Send `Unavailable` with Aspen's own text. Do not map this error to etcd's text "too many requests" in `known`: etcd's
-        // Go client would derive the code from that text, and ignore `Unavailable`.
+        // Send `Unavailable` with Aspen's own text. Do not map this error to etcd's text "too many requests"
+        // in `known`: etcd's Go client would derive the code from that text, and ignore `Unavailable`.
         KvError::RepliesFull { .. } => Code::Unavailable,
         error if error.is_transient() => Code::Unavailable,
         _ => Code::InvalidArgument,
@@ -249,8 +255,8 @@ pub(crate) fn grpc_code(status: StatusCode) -> Code {
     }
 }
 
-/// A response extension that passes the gRPC code of a JSON error response to the metrics. A streamed response sets the code
-/// later, when the stream fails.
+/// A response extension that passes the gRPC code of a JSON error response to the metrics. A streamed
+/// response sets the code later, when the stream fails.
 #[derive(Clone, Default)]
 pub(crate) struct GatewayCode(Arc<OnceLock<Code>>);
 
@@ -269,8 +275,8 @@ pub(crate) fn refused(refusal: Refusal) -> Response {
     Status::from(refusal).into_http::<Body>()
 }
 
-/// The HTTP status under which the metrics count a response. gRPC sends even errors with HTTP status 200, so a gRPC error is
-/// counted under the status that the JSON gateway would send for it.
+/// The HTTP status under which the metrics count a response. gRPC sends even errors with HTTP status 200, so
+/// a gRPC error is counted under the status that the JSON gateway would send for it.
 pub(crate) fn counted_status(response: &Response) -> StatusCode {
     let code = response.headers().get(Status::GRPC_STATUS);
     code.map_or(response.status(), |code| http_code(Code::from_bytes(code.as_bytes())))

@@ -11,17 +11,18 @@ use data_encoding::BASE64;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
-/// Encoded output is sent once this many bytes have accumulated, if not earlier. Keys and values of at least this length stay
-/// shared instead of being copied.
+/// Encoded output is sent once this many bytes have accumulated, if not earlier. Keys and values of at least
+/// this length stay shared instead of being copied.
 const CHUNK_BYTES: usize = 48 * 1024;
 
-/// How many bytes of a long value are converted to base64 or escaped text at a time. It is small because each watcher has its
-/// own converted chunk, for which no memory is reserved. Only the value itself, which all watchers share, has a reservation. It
-/// is a multiple of 3, so that base64 pads only the last chunk of a value.
+/// How many bytes of a long value are converted to base64 or escaped text at a time. It is small because each
+/// watcher has its own converted chunk, for which no memory is reserved. Only the value itself, which all
+/// watchers share, has a reservation. It is a multiple of 3, so that base64 pads only the last chunk of a
+/// value.
 const TEXT_CHUNK_BYTES: usize = 3 * 1024;
 
-/// The most encoded bytes that an encoder may keep unsent while it waits for more events. If it has more, it sends them before
-/// it waits.
+/// The most encoded bytes that an encoder may keep unsent while it waits for more events. If it has more, it
+/// sends them before it waits.
 const KEPT_TAIL_MAX_BYTES: usize = 4 * 1024;
 
 /// A stream of the events of one watch message, in small batches.
@@ -53,8 +54,8 @@ impl ByteFormat {
     }
 }
 
-/// A queue of output that waits to be sent. Short keys and values are encoded into it at once. Long ones are held by reference
-/// and encoded only as they are sent, so watchers share one copy of them.
+/// A queue of output that waits to be sent. Short keys and values are encoded into it at once. Long ones are
+/// held by reference and encoded only as they are sent, so watchers share one copy of them.
 #[derive(Default)]
 pub(crate) struct Rope {
     parts: VecDeque<(ByteFormat, Bytes)>,
@@ -77,7 +78,8 @@ impl Rope {
         self.parts.push_back((format, bytes.clone()));
     }
 
-    /// Removes and returns the next chunk to send. Returns `None` if only `tail` is left and it is shorter than `CHUNK_BYTES`.
+    /// Removes and returns the next chunk to send. Returns `None` if only `tail` is left and it is shorter
+    /// than `CHUNK_BYTES`.
     fn pop(&mut self) -> Option<Bytes> {
         let Some((format, mut bytes)) = self.parts.pop_front() else {
             return (self.tail.len() >= CHUNK_BYTES).then(|| std::mem::take(&mut self.tail).into());
@@ -116,8 +118,8 @@ struct Encoder<E> {
     unread: Option<Events<E>>,
 }
 
-/// Encodes `events` as one message in the format `layout`, and returns that message as a stream of chunks. A short message is
-/// one chunk.
+/// Encodes `events` as one message in the format `layout`, and returns that message as a stream of chunks. A
+/// short message is one chunk.
 pub(crate) fn encode<E: Send + 'static>(
     mut layout: Layout,
     events: Events<E>,
@@ -135,8 +137,8 @@ impl<E> Encoder<E> {
     async fn next(&mut self) -> Result<Option<Bytes>, E> {
         loop {
             if let Some(chunk) = self.rope.pop() {
-                // Yield after each chunk. Otherwise a client that reads as fast as chunks are encoded would keep other tasks
-                // from running on this thread.
+                // Yield after each chunk. Otherwise a client that reads as fast as chunks are encoded would
+                // keep other tasks from running on this thread.
                 tokio::task::yield_now().await;
                 return Ok(Some(chunk));
             }
@@ -148,8 +150,8 @@ impl<E> Encoder<E> {
                 continue;
             }
             let Some(unread) = &mut self.unread else { return Ok(None) };
-            // Fetching more events releases the memory that was reserved for the earlier ones. So if much of their encoded
-            // output is still in `tail`, send it first.
+            // Fetching more events releases the memory that was reserved for the earlier ones. So if much of
+            // their encoded output is still in `tail`, send it first.
             self.read = Vec::new().into_iter();
             if self.rope.tail.len() > KEPT_TAIL_MAX_BYTES {
                 return Ok(Some(std::mem::take(&mut self.rope.tail).into()));

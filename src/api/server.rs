@@ -6,17 +6,21 @@
 //!
 //! - The number of connections is limited; see [`connection`] and [`backoff`].
 //! - A request's head (its request line and headers) may take at most `HTTP_HEADER_MAX_BYTES`.
-//! - On HTTP/1.1, the head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. Until one of a connection's requests
-//!   is authorized, a response closes it; see [`unauthenticated`].
-//! - Once a request is authorized, its connection may idle indefinitely, as long as the client answers TCP's keep-alive probes.
-//! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on the request. Locks,
-//!   elections and defragmentation may take longer.
-//! - etcd's clients keep idle HTTP/2 connections open. Such a connection must answer each ping (see [`http2`]).
+//! - On HTTP/1.1, the head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. Until one of a connection's
+//!   requests is authorized, a response closes it; see [`unauthenticated`].
+//! - Once a request is authorized, its connection may idle indefinitely, as long as the client answers TCP's
+//!   keep-alive probes.
+//! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on
+//!   the request. Locks, elections and defragmentation may take longer.
+//! - etcd's clients keep idle HTTP/2 connections open. Such a connection must answer each ping (see
+//!   [`http2`]).
 //! - An HTTP/2 connection from another machine is closed if it sends no authorized request within
-//!   [`limits::HTTP_HEADER_TIMEOUT_MS`]. It may stay open if it has a client certificate, or if a client has authenticated from
-//!   its address before. A login in progress is answered first, and a gRPC health watch keeps the connection open.
+//!   [`limits::HTTP_HEADER_TIMEOUT_MS`]. It may stay open if it has a client certificate, or if a client has
+//!   authenticated from its address before. A login in progress is answered first, and a gRPC health watch
+//!   keeps the connection open.
 //! - A client must keep reading its reply; see [`write_timeout`] and `admission/sending.rs`.
-//! - When the node stops, requests in flight get [`limits::STOP_TIMEOUT_MS`] to finish, and then their connection is closed.
+//! - When the node stops, requests in flight get [`limits::STOP_TIMEOUT_MS`] to finish, and then their
+//!   connection is closed.
 //!
 //! Input that is not HTTP gets status 400 without a body, and its connection is closed.
 
@@ -80,28 +84,30 @@ use aspen_access::log_throttle::LogThrottle;
 use aspen_access::tunneled::{Halves, Tunneled};
 use idle::HeadTimer;
 
-/// Time in which a connection that exceeds the connection limit must send its request's headers. It is short, but enough for a
-/// health probe, which sends them at once.
+/// Time in which a connection that exceeds the connection limit must send its request's headers. It is short,
+/// but enough for a health probe, which sends them at once.
 const HTTP_PROBE_HEADER_TIMEOUT_MS: u64 = 2_000;
 
-/// Idle time before the first TCP keep-alive probe, and the interval between later probes. The value is etcd's. The probes close
-/// the idle connections of machines that are gone.
+/// Idle time before the first TCP keep-alive probe, and the interval between later probes. The value is
+/// etcd's. The probes close the idle connections of machines that are gone.
 const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 
-/// The most unsent bytes that the kernel may queue for a connection. The kernel's default is megabytes, which has two drawbacks:
-/// a small reply would wait behind those bytes, and a slow client would seem to read nothing until a third of them were sent.
+/// The most unsent bytes that the kernel may queue for a connection. The kernel's default is megabytes, which
+/// has two drawbacks: a small reply would wait behind those bytes, and a slow client would seem to read
+/// nothing until a third of them were sent.
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
 
-/// The bytes with which a client begins every HTTP/2 connection. This module reads all of them before it passes the connection
-/// to hyper, so that the wait for them has a timeout.
+/// The bytes with which a client begins every HTTP/2 connection. This module reads all of them before it
+/// passes the connection to hyper, so that the wait for them has a timeout.
 const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The size of hyper's read buffer and write buffer for an HTTP/1.1 connection. hyper's default of 400 KiB is more than the
-/// memory that the node reserves for a connection.
+/// The size of hyper's read buffer and write buffer for an HTTP/1.1 connection. hyper's default of 400 KiB is
+/// more than the memory that the node reserves for a connection.
 const HTTP1_BUFFER_MAX_BYTES: usize = 2 * HTTP_HEADER_MAX_BYTES;
 
-/// Where clients' connections come from: the listening sockets, with their TLS settings, and the tunnels of `aspen connect`.
+/// Where clients' connections come from: the listening sockets, with their TLS settings, and the tunnels of
+/// `aspen connect`.
 pub struct ClientPort {
     listeners: Vec<ClientListener>,
     tls: Option<Tls>,
@@ -109,7 +115,8 @@ pub struct ClientPort {
 }
 
 impl ClientPort {
-    /// Creates the port. Also returns the channel through which the caller passes in connections from `aspen connect` tunnels.
+    /// Creates the port. Also returns the channel through which the caller passes in connections from
+    /// `aspen connect` tunnels.
     pub fn new(listeners: Vec<ClientListener>, tls: Option<Tls>) -> (Self, mpsc::Sender<Tunneled>) {
         let (sender, tunneled) = mpsc::channel(1);
         (Self { listeners, tls, tunneled }, sender)
@@ -126,8 +133,8 @@ struct Server {
     shutdown: CancellationToken,
 }
 
-/// Serves `api` until `shutdown`, and then gives the requests in flight a limited time to finish. A failure on one
-/// connection ends only that connection.
+/// Serves `api` until `shutdown`, and then gives the requests in flight a limited time to finish. A failure
+/// on one connection ends only that connection.
 pub fn serve(
     ClientPort { listeners, tls, mut tunneled }: ClientPort,
     api: Api,
@@ -203,8 +210,8 @@ pub fn serve(
     })
 }
 
-/// Runs `work` until `shutdown` is cancelled, and returns `None` in that case. Unlike in `run_until_cancelled`, the shutdown
-/// wins if both are ready.
+/// Runs `work` until `shutdown` is cancelled, and returns `None` in that case. Unlike in
+/// `run_until_cancelled`, the shutdown wins if both are ready.
 async fn unless<F: Future>(shutdown: &CancellationToken, work: F) -> Option<F::Output> {
     tokio::select! {
         biased;
@@ -221,8 +228,8 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Serves a connection from an `aspen connect` tunnel. Closes it instead if `slot` is `None` because the connection limit is
-/// reached, or if the node has no memory for it.
+/// Serves a connection from an `aspen connect` tunnel. Closes it instead if `slot` is `None` because the
+/// connection limit is reached, or if the node has no memory for it.
 async fn serve_tunneled(slot: Option<Slot>, Tunneled { halves, key, listen }: Tunneled, server: Arc<Server>) {
     let Some(_held) = slot.zip(server.api.charge_connection()) else { return };
     let known = Connection::new(SocketOwner::default(), None, false).over(Channel::Tunnel { key, listen });
@@ -394,8 +401,9 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls, memory).serve_connection(stream, service);
     tokio::select! {
-        // The order of the branches matters. `expiry` is first, so that it is polled before Tokio's cooperative budget can run
-        // out. The connection is last, so that it sends the responses that the calls have just produced.
+        // The order of the branches matters. `expiry` is first, so that it is polled before Tokio's
+        // cooperative budget can run out. The connection is last, so that it sends the responses that the
+        // calls have just produced.
         biased;
         () = expiry(&known, header_timeout, &ending) => {}
         () = running_calls => {}
@@ -408,7 +416,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
 }
 
-/// Serves a connection until it ends. After `shutdown`, its requests get [`limits::STOP_TIMEOUT_MS`] to finish.
+/// Serves a connection until it ends. After `shutdown`, its requests get [`limits::STOP_TIMEOUT_MS`] to
+/// finish.
 fn finish<C>(connection: C, shutdown: &CancellationToken) -> BoxFuture<'_, ()>
 where
     C: GracefulConnection<Error: std::fmt::Display + Send> + Send + 'static,

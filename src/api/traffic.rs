@@ -1,7 +1,8 @@
-//! Attributes requests to clients: measures the load by client and by key prefix, and logs slow and denied requests.
+//! Attributes requests to clients: measures the load by client and by key prefix, and logs slow and denied
+//! requests.
 //!
-//! Each request has a trace, in which handlers record its user, key and size. Traces are counted only while a measurement is in
-//! progress, so that each measurement can choose its own key prefix.
+//! Each request has a trace, in which handlers record its user, key and size. Traces are counted only while a
+//! measurement is in progress, so that each measurement can choose its own key prefix.
 //!
 //! # Invariants
 //! No value, password or token is passed to this module, and nothing in it becomes the label of a metric.
@@ -25,14 +26,15 @@ use self::measurement::Measurement;
 use self::origin::Origin;
 use self::trace::Trace;
 
-/// The most measurements that may run on one node at a time. It is enough for all measurements that the clients of a five-member
-/// cluster can start.
+/// The most measurements that may run on one node at a time. It is enough for all measurements that the
+/// clients of a five-member cluster can start.
 const MEASUREMENTS_MAX_COUNT: usize = 32;
 
 /// How many open watches a load measurement counts before it yields to other tasks.
 const WATCHES_STEP_COUNT: usize = 1_000;
 
-/// The load measurements in progress, the open watches, and the logs of slow and denied requests, for the clients of one node.
+/// The load measurements in progress, the open watches, and the logs of slow and denied requests, for the
+/// clients of one node.
 #[derive(Debug, Default)]
 pub struct Traffic {
     measurements: Mutex<Vec<Weak<Mutex<Measurement>>>>,
@@ -50,8 +52,8 @@ pub(crate) struct OpenWatch {
 }
 
 impl Traffic {
-    /// Measures this node's client load for the key prefix and the duration in `form`. Returns `None` if too many measurements
-    /// are in progress.
+    /// Measures this node's client load for the key prefix and the duration in `form`. Returns `None` if too
+    /// many measurements are in progress.
     pub async fn measure(&self, form: TopForm) -> Option<TopReplyForm> {
         let measurement = Arc::new(Mutex::new(Measurement::new(form.prefix.clone())));
         {
@@ -63,8 +65,8 @@ impl Traffic {
             all.push(Arc::downgrade(&measurement));
         }
         tokio::time::sleep(form.duration()).await;
-        // Take the result out, and leave an empty measurement in its place. Requests that end while the open watches are counted
-        // below go into that one, and are discarded.
+        // Take the result out, and leave an empty measurement in its place. Requests that end while the open
+        // watches are counted below go into that one, and are discarded.
         let mut ended = std::mem::replace(&mut *lock_anyway(&measurement), Measurement::new(form.prefix));
         self.count_watches(&mut ended).await;
         Some(ended.finish())

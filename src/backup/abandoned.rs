@@ -5,8 +5,8 @@ use crate::destination::Destination;
 use crate::partial::{self, PARTIAL};
 use crate::retention::Name;
 
-/// Removes the incomplete files that killed backups have left in a local directory. Does nothing for S3. A failure must not
-/// prevent the next backup, so it is ignored.
+/// Removes the incomplete files that killed backups have left in a local directory. Does nothing for S3. A
+/// failure must not prevent the next backup, so it is ignored.
 pub async fn remove(directory: &Destination) {
     let Destination::File(path) = directory else { return };
     let remove = |name: &str| {

@@ -18,7 +18,8 @@ pub struct S3Settings {
     pub region: Option<String>,
     pub credentials_file: Option<PathBuf>,
     pub ca_cert: Option<PathBuf>,
-    /// Whether requests put the bucket's name in the host name (`BUCKET.HOST/KEY`) instead of the path (`HOST/BUCKET/KEY`).
+    /// Whether requests put the bucket's name in the host name (`BUCKET.HOST/KEY`) instead of the path
+    /// (`HOST/BUCKET/KEY`).
     pub virtual_host: bool,
     pub timeout: Option<Duration>,
 }

@@ -1,7 +1,9 @@
-//! Backup chains (ADR 0062). A chain is a full backup, followed by files of later changes that are never rewritten.
+//! Backup chains (ADR 0062). A chain is a full backup, followed by files of later changes that are never
+//! rewritten.
 //!
-//! A restore merges a chain into an ordinary backup. The module `times` turns a time into a revision, `choice` picks the chain,
-//! and `replay` reads its changes in order. Then `merge` sorts the changes by key and combines them with the full backup.
+//! A restore merges a chain into an ordinary backup. The module `times` turns a time into a revision,
+//! `choice` picks the chain, and `replay` reads its changes in order. Then `merge` sorts the changes by key
+//! and combines them with the full backup.
 //!
 //! # Invariants
 //! - A merge uses the files of one chain only, and ends before anything is sent to a cluster.

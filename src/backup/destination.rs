@@ -18,11 +18,12 @@ use crate::error::storage::StorageError;
 /// Bytes of a file that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A listing of a local directory yields to the runtime after this many names, because its thread may also be writing a
-/// backup chain.
+/// A listing of a local directory yields to the runtime after this many names, because its thread may also be
+/// writing a backup chain.
 const YIELD_NAMES_COUNT: usize = 1_024;
 
-/// The location of a backup, as a local path or an S3 object. If its name ends with a slash, it is a directory of backups.
+/// The location of a backup, as a local path or an S3 object. If its name ends with a slash, it is a
+/// directory of backups.
 pub enum Destination {
     File(PathBuf),
     Object(Object),
@@ -57,7 +58,8 @@ impl Destination {
         }
     }
 
-    /// Treats this destination as a directory, by appending a slash to an S3 key that lacks one. A local path is unchanged.
+    /// Treats this destination as a directory, by appending a slash to an S3 key that lacks one. A local path
+    /// is unchanged.
     pub fn into_directory(self) -> Self {
         match self {
             Self::Object(object) if !object.is_directory() => Self::Object(object.append("/")),
@@ -90,7 +92,8 @@ impl Destination {
         }
     }
 
-    /// Reads the file or object, and calls `visit` with each chunk of its bytes, without decrypting them. Does not block the runtime.
+    /// Reads the file or object, and calls `visit` with each chunk of its bytes, without decrypting them.
+    /// Does not block the runtime.
     pub async fn read(&self, mut visit: impl AsyncFnMut(&[u8])) -> Result<(), StorageError> {
         let path = match self {
             Self::File(path) => path,
@@ -107,7 +110,8 @@ impl Destination {
         }
     }
 
-    /// Stores `content` at this destination. The name must be a generated one, because an existing file of that name may be replaced.
+    /// Stores `content` at this destination. The name must be a generated one, because an existing file of
+    /// that name may be replaced.
     pub async fn put(&self, content: Bytes) -> Result<(), Error> {
         if let Self::Object(object) = self {
             return Ok(object.put(content).await?);
@@ -122,10 +126,11 @@ impl Destination {
         if self.exists().await? { Err(Error::FileExists { path: self.path() }) } else { self.output(false) }
     }
 
-    /// Begins to write a backup without checking whether its name exists. The caller must know that the name is new.
+    /// Begins to write a backup without checking whether its name exists. The caller must know that the name
+    /// is new.
     pub fn create_unchecked(&self) -> Result<Output, Error> {
-        // Allow replacing a local file with the same name. Callers generate names that contain the current time, so such a file
-        // must have been created in the same second.
+        // Allow replacing a local file with the same name. Callers generate names that contain the current
+        // time, so such a file must have been created in the same second.
         self.output(matches!(self, Self::File(_)))
     }
 
@@ -146,8 +151,8 @@ impl Destination {
         })
     }
 
-    /// Visits the name and the size of each file in this directory whose name begins with one of `prefixes`. They must
-    /// be sorted, and none may begin with another.
+    /// Visits the name and the size of each file in this directory whose name begins with one of `prefixes`.
+    /// They must be sorted, and none may begin with another.
     pub async fn list(
         &self,
         prefixes: &[String],
@@ -176,8 +181,8 @@ impl Destination {
         }
     }
 
-    /// Visits the names in this directory that begin with `prefix`. If `skip` returns a text for a visited name, the
-    /// names that sort between the two may be left out. That saves requests on S3.
+    /// Visits the names in this directory that begin with `prefix`. If `skip` returns a text for a visited
+    /// name, the names that sort between the two may be left out. That saves requests on S3.
     pub async fn skim(
         &self,
         prefix: &str,
@@ -212,8 +217,8 @@ impl Destination {
     }
 }
 
-/// Visits the entries of a local directory. It passes over a file that is deleted meanwhile. Any other error fails the
-/// listing, because an incomplete one must not decide what is restored or deleted.
+/// Visits the entries of a local directory. It passes over a file that is deleted meanwhile. Any other error
+/// fails the listing, because an incomplete one must not decide what is restored or deleted.
 async fn visit_entries(
     directory: &Path,
     mut visit: impl FnMut(&str, &fs::DirEntry) -> io::Result<()>,
@@ -261,7 +266,8 @@ impl Output {
                     .finish()
                     .await
                     .map_err(|source| Error::OutputFile { path: path.clone(), source })?;
-                // Sync on a blocking thread, because this thread may also be writing a backup chain and must not stall.
+                // Sync on a blocking thread, because this thread may also be writing a backup chain and must
+                // not stall.
                 let partial = partial.take().expect(OPEN);
                 let path = path.clone();
                 tokio::task::spawn_blocking(move || partial.keep(&path))

@@ -9,8 +9,8 @@ use crate::error::Error;
 use crate::progress::key_bar;
 use crate::reader::{Check, Whole};
 
-/// Verifies the backup that a node sends in `body`, encrypts it if there are recipients, and passes it to `write` in chunks.
-/// Returns the backup's header and totals.
+/// Verifies the backup that a node sends in `body`, encrypts it if there are recipients, and passes it to
+/// `write` in chunks. Returns the backup's header and totals.
 pub async fn download<E: From<Error>>(
     body: BackupBody,
     recipients: &Recipients,
@@ -19,8 +19,8 @@ pub async fn download<E: From<Error>>(
     download_after(Bytes::new(), body, recipients, write).await
 }
 
-/// Like [`download`], but for a response that the caller has begun to read. `front` has the bytes already read from `body`.
-/// Verifies the backup, encrypts it if there are recipients, and passes it to `write`.
+/// Like [`download`], but for a response that the caller has begun to read. `front` has the bytes already
+/// read from `body`. Verifies the backup, encrypts it if there are recipients, and passes it to `write`.
 pub(crate) async fn download_after<E: From<Error>>(
     front: Bytes,
     mut body: BackupBody,
@@ -43,7 +43,8 @@ pub(crate) async fn download_after<E: From<Error>>(
     Ok(verified)
 }
 
-/// Tells the cluster that a backup was stored at `stored`, so that its metrics show the backup. Returns a warning text if that fails.
+/// Tells the cluster that a backup was stored at `stored`, so that its metrics show the backup. Returns a
+/// warning text if that fails.
 pub async fn report(client: &KvClient, stored: &Destination) -> Option<String> {
     let path = stored.path();
     let location = match stored {

@@ -1,4 +1,5 @@
-//! Encrypts and decrypts backups in the age format. No error message quotes a key, because the key may be secret.
+//! Encrypts and decrypts backups in the age format. No error message quotes a key, because the key may be
+//! secret.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,8 +15,8 @@ use md5::{Digest, Md5};
 use super::text;
 use crate::error::storage::StorageError;
 
-/// Maximum length of an encrypted file's age header. Without this limit, the age library would read a header of any length into
-/// memory.
+/// Maximum length of an encrypted file's age header. Without this limit, the age library would read a header
+/// of any length into memory.
 pub const HEADER_MAX_BYTES: usize = 64 * 1024;
 
 /// Maximum number of public keys that one backup can be encrypted to.
@@ -56,8 +57,8 @@ impl Recipients {
         !self.0.is_empty()
     }
 
-    /// Returns a digest of these public keys that does not depend on their order. The digest is stored in file names, so its
-    /// computation must stay stable.
+    /// Returns a digest of these public keys that does not depend on their order. The digest is stored in
+    /// file names, so its computation must stay stable.
     pub fn digest(&self) -> u64 {
         let keys: BTreeSet<_> = self.0.iter().map(|(_, text)| text.to_ascii_lowercase()).collect();
         let digest = Md5::digest(String::from_iter(keys));
@@ -90,8 +91,8 @@ fn identity(key: &str) -> Result<Box<dyn Identity>, &'static str> {
     }
 }
 
-/// Reads a file of age encryption keys, one per line, and parses each with `parse`. Fails if the file has no key, so that a file
-/// that was emptied by mistake does not switch encryption off.
+/// Reads a file of age encryption keys, one per line, and parses each with `parse`. Fails if the file has no
+/// key, so that a file that was emptied by mistake does not switch encryption off.
 fn keys_in<K>(path: &Path, parse: fn(&str) -> Result<K, &'static str>) -> Result<Vec<K>, String> {
     let text = text::read(path)?;
     let key = |(number, line)| parse(line).map_err(|reason| format!("line {number}: {reason}"));
@@ -149,8 +150,8 @@ impl Encryption {
         Ok(Self { writer: Some(encryptor.wrap_output(ciphertext.clone()).expect(IN_MEMORY)), ciphertext })
     }
 
-    /// Encrypts the next chunk, and returns the ciphertext that is ready so far, which may be empty. Without recipients, returns
-    /// `plaintext` unchanged.
+    /// Encrypts the next chunk, and returns the ciphertext that is ready so far, which may be empty. Without
+    /// recipients, returns `plaintext` unchanged.
     pub fn convert(&mut self, plaintext: Bytes) -> Bytes {
         let Some(writer) = &mut self.writer else { return plaintext };
         writer.write_all(&plaintext).expect(IN_MEMORY);
@@ -196,8 +197,8 @@ impl Identities {
     }
 }
 
-/// Whether a file is encrypted with age. `start` must be the file's first [`HEADER_MAX_BYTES`]. Fails if the file is
-/// ASCII-armored, or if its age header does not end within `start`.
+/// Whether a file is encrypted with age. `start` must be the file's first [`HEADER_MAX_BYTES`]. Fails if the
+/// file is ASCII-armored, or if its age header does not end within `start`.
 pub fn is_encrypted(path: &Path, start: &[u8]) -> Result<bool, StorageError> {
     if start.starts_with(ARMOR_MAGIC) {
         return Err(StorageError::OtherEncryption { path: path.to_owned() });

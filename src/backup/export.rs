@@ -32,7 +32,8 @@ use crate::rows::Rows;
 use crate::spool::Spool;
 use crate::undo::is_too_large;
 
-/// Maximum size of an export file. An export is built and parsed in memory, so larger data belongs in a backup.
+/// Maximum size of an export file. An export is built and parsed in memory, so larger data belongs in a
+/// backup.
 pub const EXPORT_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 const END: &str = "\n  ]\n}\n";
@@ -40,7 +41,8 @@ const END: &str = "\n  ]\n}\n";
 pub struct Export {
     pub json: String,
     pub keys: u64,
-    /// The number of keys that were left out because they have a lease. An import would make such keys permanent.
+    /// The number of keys that were left out because they have a lease. An import would make such keys
+    /// permanent.
     pub leased_keys: u64,
 }
 
@@ -70,7 +72,8 @@ fn encode(bytes: &[u8]) -> String {
     }
 }
 
-/// The parsed JSON of an export file. Each `RawValue` is a slice of the file's text, so that an error can report its line number.
+/// The parsed JSON of an export file. Each `RawValue` is a slice of the file's text, so that an error can
+/// report its line number.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `prefix` and `keys`")]
 struct JsonFile<'t> {
@@ -94,8 +97,8 @@ enum JsonBytes {
     Binary { base64: String },
 }
 
-/// Parses and validates a whole export file, and returns its key prefix and its rows. Also checks that its largest entry is
-/// within the cluster's size limit.
+/// Parses and validates a whole export file, and returns its key prefix and its rows. Also checks that its
+/// largest entry is within the cluster's size limit.
 pub async fn read(client: &KvClient, file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
     let Parsed { prefix, rows, largest } = parse(file)?;
     if let Some((line, row)) = largest
@@ -114,7 +117,8 @@ struct Parsed {
 }
 
 fn parse(file: &[u8]) -> Result<Parsed, Error> {
-    // Normalize the line endings. This changes no value, because a line break inside a JSON string is escaped.
+    // Normalize the line endings. This changes no value, because a line break inside a JSON string is
+    // escaped.
     let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
     let export: JsonFile<'_> = serde_json::from_str(&json).map_err(|error| {
         other_dump(&json).unwrap_or_else(|| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))
@@ -149,16 +153,17 @@ fn parse(file: &[u8]) -> Result<Parsed, Error> {
     Ok(Parsed { prefix, rows: Rows::of_spool(rows, Revision(0))?, largest })
 }
 
-/// Returns a specific error if the JSON is a dump from `etcdctl` or Consul. Such dumps are not imported: they name no prefix, so
-/// `--replace` could only guess which keys to delete.
+/// Returns a specific error if the JSON is a dump from `etcdctl` or Consul. Such dumps are not imported: they
+/// name no prefix, so `--replace` could only guess which keys to delete.
 fn other_dump(json: &str) -> Option<ExportError> {
     type Fields<'t> = HashMap<&'t str, &'t RawValue>;
     if let Ok(fields) = serde_json::from_str::<Fields<'_>>(json)
         && fields.contains_key("header")
     {
-        // Check that the dump has at least one value. `etcdctl` omits empty values, so a keys-only dump looks like a dump whose
-        // values are all empty. Importing it would erase the cluster's values. A text search for the field name suffices,
-        // because keys and values are in base64, which contains no quotes.
+        // Check that the dump has at least one value. `etcdctl` omits empty values, so a keys-only dump looks
+        // like a dump whose values are all empty. Importing it would erase the cluster's values. A text
+        // search for the field name suffices, because keys and values are in base64, which contains no
+        // quotes.
         let has_values = fields.get("kvs").is_some_and(|kvs| kvs.get().contains(r#""value""#));
         return Some(if has_values && !fields.contains_key("more") {
             ExportError::OfEtcdctl

@@ -1,4 +1,5 @@
-//! Lists the changes of selected keys, the oldest first. They come from the cluster, a backup chain or a single backup.
+//! Lists the changes of selected keys, the oldest first. They come from the cluster, a backup chain or a
+//! single backup.
 //!
 //! # Invariants
 //!
@@ -24,7 +25,8 @@ use crate::spool::Spool;
 
 const ENCODING: Encoding = Encoding::Base64;
 
-/// The range of revisions whose changes are read. A bound that is `None` extends the range as far as the source has revisions.
+/// The range of revisions whose changes are read. A bound that is `None` extends the range as far as the
+/// source has revisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     pub after: Option<Revision>,
@@ -38,8 +40,9 @@ pub enum Event {
     Change { row: KeyValue, time_ms: Option<u64> },
 }
 
-/// Passes each change of a key or prefix in the cluster's history to `visit`. The changes are fetched in pages. Unless `window`
-/// sets an end, they end at the revision that the cluster had when it sent the first page.
+/// Passes each change of a key or prefix in the cluster's history to `visit`. The changes are fetched in
+/// pages. Unless `window` sets an end, they end at the revision that the cluster had when it sent the first
+/// page.
 pub async fn of_cluster<E: From<ClientError>>(
     client: &KvClient,
     range: &KeyRange,
@@ -80,8 +83,8 @@ fn decode(change: PastChangeForm) -> Result<Event, FormError> {
     Ok(Event::Change { row, time_ms: change.time_ms })
 }
 
-/// Passes each key of a single backup to `visit` as a put, in revision order. Such a backup has no history, only the last put of
-/// each key.
+/// Passes each key of a single backup to `visit` as a put, in revision order. Such a backup has no history,
+/// only the last put of each key.
 pub async fn of_backup<E: From<Error>>(
     mut rows: Rows<'_>,
     mut visit: impl FnMut(Event) -> Result<(), E>,
@@ -94,8 +97,9 @@ pub async fn of_backup<E: From<Error>>(
     list_puts(puts, &mut visit)
 }
 
-/// Reads the backup chains at `path`, and passes each change of the selected keys to `visit`. Returns the last revision that was
-/// read. If some revisions are missing, it still lists the changes after them, and then returns an error.
+/// Reads the backup chains at `path`, and passes each change of the selected keys to `visit`. Returns the
+/// last revision that was read. If some revisions are missing, it still lists the changes after them, and
+/// then returns an error.
 pub fn of_chain<E: From<Error>>(
     path: &Path,
     access: &Access,
@@ -127,7 +131,8 @@ pub fn of_chain<E: From<Error>>(
 struct Listing {
     /// All changes up to this revision have been listed.
     listed: Revision,
-    /// Collects the rows of a full backup. They arrive in key order, and must be sorted by revision before they are listed.
+    /// Collects the rows of a full backup. They arrive in key order, and must be sorted by revision before
+    /// they are listed.
     puts: Spool,
     gap: Option<Error>,
     /// The revision of the full backup whose rows are being read.

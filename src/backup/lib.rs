@@ -1,9 +1,9 @@
-//! Reads and writes single backups, backup chains and etcd snapshots, in files, pipes and S3 stores. [`rows`] and [`history`]
-//! read keys and their changes from a backup or from the live cluster, through the same interface. [`undo`] writes selected keys
-//! from such a source back to the cluster.
+//! Reads and writes single backups, backup chains and etcd snapshots, in files, pipes and S3 stores. [`rows`]
+//! and [`history`] read keys and their changes from a backup or from the live cluster, through the same
+//! interface. [`undo`] writes selected keys from such a source back to the cluster.
 //!
-//! The file formats are defined in `aspen-store`, because nodes write them too. `aspen-cli` passes the arguments to this crate,
-//! and prints the results.
+//! The file formats are defined in `aspen-store`, because nodes write them too. `aspen-cli` passes the
+//! arguments to this crate, and prints the results.
 
 pub mod abandoned;
 pub mod access;

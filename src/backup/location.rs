@@ -42,7 +42,8 @@ impl<'a> Location<'a> {
                 "s3:// must be followed by a bucket's name, and the store's host goes into --s3-endpoint",
             );
         }
-        // Refuse an empty, `.` or `..` path segment. URLs and stores normalize such segments, so the object would get another name.
+        // Refuse an empty, `.` or `..` path segment. URLs and stores normalize such segments, so the object
+        // would get another name.
         if !key.is_empty() && key.split_terminator('/').any(|segment| matches!(segment, "" | "." | "..")) {
             return invalid("a key cannot contain //, or . or .. as a segment");
         }

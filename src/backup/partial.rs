@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Error;
 
-/// The most attempts to create and lock the partial file of a backup. Several may be needed: one attempt may only remove a stale
-/// file, and an attempt fails if another backup to the same path ends at that moment.
+/// The most attempts to create and lock the partial file of a backup. Several may be needed: one attempt may
+/// only remove a stale file, and an attempt fails if another backup to the same path ends at that moment.
 const PARTIAL_OPENS_MAX_COUNT: usize = 10;
 
 /// The suffix of a file that is not complete yet.
 pub const PARTIAL: &str = ".partial";
 
-/// A backup file that is still being written. Dropping this value removes the file, unless `keep` has renamed it. Only the
-/// process that holds the file's lock writes, renames or removes it.
+/// A backup file that is still being written. Dropping this value removes the file, unless `keep` has renamed
+/// it. Only the process that holds the file's lock writes, renames or removes it.
 pub struct Partial {
     path: PathBuf,
     file: Option<File>,
@@ -59,7 +59,8 @@ impl Partial {
         let mut keep = || -> io::Result<()> {
             self.file().sync_all()?;
             fs::rename(&self.path, path)?;
-            // Do not remove the partial file's path on drop. After the rename, another backup may create a file there.
+            // Do not remove the partial file's path on drop. After the rename, another backup may create a
+            // file there.
             self.file = None;
             File::open(dir)?.sync_all()
         };
@@ -75,8 +76,8 @@ impl Drop for Partial {
     }
 }
 
-/// Removes the incomplete backup file at `path`, unless a running backup holds its lock or the file is empty. The caller must
-/// ensure that no later backup will use this path.
+/// Removes the incomplete backup file at `path`, unless a running backup holds its lock or the file is empty.
+/// The caller must ensure that no later backup will use this path.
 pub fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     let file = open_existing(path)?;
     // Leave an empty file alone, because a backup may have just created it and not locked it yet.
@@ -95,9 +96,9 @@ fn open_existing(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(path)
 }
 
-/// Creates and locks the file at `path`. Returns `None` if the caller must try again. That happens if another process has
-/// renamed or removed the file, or if this call has removed a stale file left by an earlier backup. A stale file is not reused,
-/// because other users may be able to read it.
+/// Creates and locks the file at `path`. Returns `None` if the caller must try again. That happens if another
+/// process has renamed or removed the file, or if this call has removed a stale file left by an earlier
+/// backup. A stale file is not reused, because other users may be able to read it.
 fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
     // Only the owner may read the file, because it has all of the cluster's data.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);

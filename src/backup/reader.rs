@@ -42,8 +42,8 @@ impl Whole {
     }
 }
 
-/// Verifies a backup by reading it to its end. If the source is an etcd snapshot, warns through `notes` about anything that its
-/// conversion to a backup changed or left out.
+/// Verifies a backup by reading it to its end. If the source is an etcd snapshot, warns through `notes` about
+/// anything that its conversion to a backup changed or left out.
 pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
     let path = source.path();
     let mut reader = BackupReader::open(source)?;
@@ -124,14 +124,14 @@ impl BackupReader {
         Ok(header)
     }
 
-    /// Returns the backup's leases, users, roles and clients. It is `None` until the header has been read, and for backups of
-    /// formats 1 and 2.
+    /// Returns the backup's leases, users, roles and clients. It is `None` until the header has been read,
+    /// and for backups of formats 1 and 2.
     pub fn catalog(&self) -> Option<&aspen_model::BackupCatalog> {
         self.check.decoder.catalog()
     }
 
-    /// Decodes and returns the next part of the backup: its header, a chunk of keys, or its final totals. Returns `None` once
-    /// the entire file is read and verified.
+    /// Decodes and returns the next part of the backup: its header, a chunk of keys, or its final totals.
+    /// Returns `None` once the entire file is read and verified.
     pub fn next_part(&mut self) -> Result<Option<Decoded>, Error> {
         let bad = |source| Error::BadBackup { path: self.path.clone(), source };
         loop {

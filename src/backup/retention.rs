@@ -1,13 +1,14 @@
 //! Generates the file names of backups, and deletes old backups for `--keep`.
 //!
-//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is encrypted. The name
-//! includes the cluster ID because the machine that takes backups cannot decrypt a backup to read its ID. Names written by the
-//! backup timers of earlier releases have no ID.
+//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is
+//! encrypted. The name includes the cluster ID because the machine that takes backups cannot decrypt a backup
+//! to read its ID. Names written by the backup timers of earlier releases have no ID.
 //!
 //! # Invariants
 //!
-//! After a new backup, another backup is deleted only if it is in the same directory, has a generated name, is of the same
-//! cluster, and is older. So if several backups run at the same time, the newest of them always remains.
+//! After a new backup, another backup is deleted only if it is in the same directory, has a generated name,
+//! is of the same cluster, and is older. So if several backups run at the same time, the newest of them
+//! always remains.
 
 use std::fs::File;
 use std::io::Read;
@@ -21,19 +22,22 @@ use futures::{StreamExt, stream};
 use super::destination::Destination;
 use crate::error::storage::StorageError;
 
-// The fixed parts of a generated backup file name. They must stay stable, because existing backups are recognized by them.
+// The fixed parts of a generated backup file name. They must stay stable, because existing backups are
+// recognized by them.
 const PREFIX: &str = "aspen-";
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
 const SUFFIX: &str = ".backup";
 const ENCRYPTED_SUFFIX: &str = ".backup.age";
 
-/// The most delete requests in flight at a time. The first run with a low `--keep` may have thousands of backups to delete.
+/// The most delete requests in flight at a time. The first run with a low `--keep` may have thousands of
+/// backups to delete.
 const DELETES_MAX_COUNT: usize = 8;
 
 /// Bytes of a file that are read at a time in search of its header.
 const HEADER_READ_BYTES: usize = 4096;
 
-/// A backup's file name in the format that this module generates, with its parsed time and cluster ID. Names are ordered by time.
+/// A backup's file name in the format that this module generates, with its parsed time and cluster ID. Names
+/// are ordered by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
     time: NaiveDateTime,
@@ -47,8 +51,8 @@ impl Name {
         format!("{PREFIX}{time}-{cluster_id}{}", if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX })
     }
 
-    /// Returns the time in the name, in milliseconds since 1970. It is when the backup began, by the clock of the machine that
-    /// ran the backup command.
+    /// Returns the time in the name, in milliseconds since 1970. It is when the backup began, by the clock of
+    /// the machine that ran the backup command.
     pub fn time_ms(&self) -> u64 {
         self.time.and_utc().timestamp_millis().try_into().unwrap_or(0)
     }
@@ -57,7 +61,8 @@ impl Name {
         let stem = text.strip_suffix(SUFFIX).or_else(|| text.strip_suffix(ENCRYPTED_SUFFIX))?;
         let (time, rest) = NaiveDateTime::parse_and_remainder(stem.strip_prefix(PREFIX)?, TIME).ok()?;
         let cluster_id: Option<ClusterId> = rest.strip_prefix('-').and_then(|id| id.parse().ok());
-        // Accept the name only if it is exactly what would be generated. The parsers above also accept other spellings.
+        // Accept the name only if it is exactly what would be generated. The parsers above also accept other
+        // spellings.
         let id = cluster_id.map(|id| format!("-{id}")).unwrap_or_default();
         let is_generated = stem == format!("{PREFIX}{}{id}", time.format(TIME));
         is_generated.then(|| Self { time, text: text.to_owned(), cluster_id })
@@ -98,13 +103,13 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
 pub struct Keep {
     /// This many of the newest backups remain.
     pub count: u32,
-    /// The last backup of each of this many days remains too. Only days that have backups count, so that neither an
-    /// outage nor a jump of the clock makes all backups expire.
+    /// The last backup of each of this many days remains too. Only days that have backups count, so that
+    /// neither an outage nor a jump of the clock makes all backups expire.
     pub days: u32,
 }
 
-/// Deletes the cluster's backups in the directory of the new backup `stored`, except those that `keep` keeps. Backups
-/// that are newer than `stored` are neither counted nor deleted. Returns how many were deleted.
+/// Deletes the cluster's backups in the directory of the new backup `stored`, except those that `keep` keeps.
+/// Backups that are newer than `stored` are neither counted nor deleted. Returns how many were deleted.
 pub async fn apply(stored: &Destination, cluster_id: ClusterId, keep: Keep) -> Result<usize, StorageError> {
     let (directory, name) = stored.split();
     let new = Name::parse(&name).expect("the new backup has a generated name");
@@ -120,15 +125,15 @@ pub async fn delete(
 ) -> Result<(), StorageError> {
     let deletes = stream::iter(names).map(|name| directory.join(&name).delete());
     let mut deletes = deletes.buffer_unordered(DELETES_MAX_COUNT);
-    // Go on after a permanent error, and return the first such error at the end. One backup that is locked against deletion must
-    // not prevent the deletion of the others.
+    // Go on after a permanent error, and return the first such error at the end. One backup that is locked
+    // against deletion must not prevent the deletion of the others.
     let mut refusal = None;
     while let Some(deleted) = deletes.next().await {
         match deleted {
             Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => return Err(error),
             Err(error) => refusal = refusal.or(Some(error)),
-            // Yield to the runtime, because deleting a local file blocks without yielding, and this thread may also be writing a
-            // backup chain.
+            // Yield to the runtime, because deleting a local file blocks without yielding, and this thread
+            // may also be writing a backup chain.
             Ok(()) => tokio::task::yield_now().await,
         }
     }

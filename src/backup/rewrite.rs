@@ -1,4 +1,5 @@
-//! Copies a backup source, such as a backup chain that was merged into one state, to an ordinary single-file backup.
+//! Copies a backup source, such as a backup chain that was merged into one state, to an ordinary single-file
+//! backup.
 
 use aspen_model::BackupCatalog;
 use aspen_store::copies::backup::{BackupHeader, BackupWriter, Decoded, rows_of};
@@ -10,8 +11,9 @@ use crate::progress::key_bar;
 use crate::reader::BackupReader;
 use crate::source::Source;
 
-/// Copies `source` to `output` as an ordinary backup. The output gets its final name only once all of the source is verified.
-/// `adjust` receives the source's catalog (its leases, users, roles and clients), and returns the catalog to write.
+/// Copies `source` to `output` as an ordinary backup. The output gets its final name only once all of the
+/// source is verified. `adjust` receives the source's catalog (its leases, users, roles and clients), and
+/// returns the catalog to write.
 pub async fn rewrite(
     source: &Source,
     adjust: impl FnOnce(BackupCatalog) -> BackupCatalog,
@@ -22,8 +24,8 @@ pub async fn rewrite(
     let invalid = |source| Error::BackupInput { path: path(), source };
     let mut reader = BackupReader::open(source)?;
     let header = reader.header()?;
-    // Refuse a source that has no catalog of leases and users. Writing an empty catalog instead would claim that the cluster had
-    // no users.
+    // Refuse a source that has no catalog of leases and users. Writing an empty catalog instead would claim
+    // that the cluster had no users.
     let catalog = adjust(reader.catalog().cloned().ok_or_else(|| Error::NoCatalog { path: path() })?);
     let mut writer = BackupWriter::begin(Vec::new(), header, &catalog).map_err(invalid)?;
     let mut encryption = Encryption::begin(recipients)?;

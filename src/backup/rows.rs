@@ -1,5 +1,5 @@
-//! Reads selected keys in ascending order. The source can be the cluster at its current or a past revision, a backup, a backup
-//! chain, an etcd snapshot or an export.
+//! Reads selected keys in ascending order. The source can be the cluster at its current or a past revision, a
+//! backup, a backup chain, an etcd snapshot or an export.
 //!
 //! # Invariants
 //!
@@ -20,7 +20,8 @@ use crate::selection::Selection;
 use crate::source::Source;
 use crate::spool::{Spool, Spooled};
 
-/// Maximum number of keys that one range request fetches from the cluster. The node also limits the size of each response in bytes.
+/// Maximum number of keys that one range request fetches from the cluster. The node also limits the size of
+/// each response in bytes.
 const PAGE_MAX_KEYS: u64 = 1_000;
 
 /// The revision at which the cluster is read.
@@ -29,19 +30,21 @@ pub enum At {
     /// All pages are read at the revision that was the newest when the first page was read.
     #[default]
     FirstPage,
-    /// Each page is read at the revision that is the newest at that moment, so a compaction cannot make the read fail.
+    /// Each page is read at the revision that is the newest at that moment, so a compaction cannot make the
+    /// read fail.
     EachPage,
     Revision(Revision),
 }
 
-/// Options for reading keys from the cluster, such as the revision to read at and whether to leave out values.
+/// Options for reading keys from the cluster, such as the revision to read at and whether to leave out
+/// values.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
     pub at: At,
     pub is_stale: bool,
     pub keys_only: bool,
-    /// How many keys the caller expects to need, which limits the size of the pages. Any keys beyond that number are read one at
-    /// a time.
+    /// How many keys the caller expects to need, which limits the size of the pages. Any keys beyond that
+    /// number are read one at a time.
     pub needed: Option<u64>,
 }
 
@@ -90,8 +93,8 @@ impl<'c> Rows<'c> {
         Ok(Self { cluster_id: header.origin.cluster_id, ..rows })
     }
 
-    /// Creates a reader of the rows in `spool`, a buffer that sorts rows by a rank and then by key. All rows must have been
-    /// pushed with the same rank, so that they come out in key order.
+    /// Creates a reader of the rows in `spool`, a buffer that sorts rows by a rank and then by key. All rows
+    /// must have been pushed with the same rank, so that they come out in key order.
     pub(crate) fn of_spool(spool: Spool, revision: Revision) -> Result<Self, Error> {
         Ok(Self::new(Origin::Spool(spool.finish()?), KeyRange::all().into(), revision))
     }
@@ -107,13 +110,14 @@ impl<'c> Rows<'c> {
         }
     }
 
-    /// The revision at which the rows are read. If pages are read at different revisions, this is the revision of the first page.
+    /// The revision at which the rows are read. If pages are read at different revisions, this is the
+    /// revision of the first page.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Returns the buffer of rows, after fetching more if it is empty. The caller consumes rows by removing them from the
-    /// buffer. An empty buffer means that all rows have been read.
+    /// Returns the buffer of rows, after fetching more if it is empty. The caller consumes rows by removing
+    /// them from the buffer. An empty buffer means that all rows have been read.
     pub async fn page(&mut self) -> Result<&mut VecDeque<KeyValue>, Error> {
         while self.page.is_empty()
             && let Some(origin) = &mut self.origin
@@ -181,8 +185,8 @@ struct Pager<'c> {
 }
 
 impl Pager<'_> {
-    /// Makes the next page begin at `key`, if `key` is in a range that is still to be read. A few keys can thus be found without
-    /// reading all keys between them.
+    /// Makes the next page begin at `key`, if `key` is in a range that is still to be read. A few keys can
+    /// thus be found without reading all keys between them.
     fn skip_to(&mut self, key: &[u8]) {
         if let Some(index) = self.ranges.iter().position(|range| range.contains(key)) {
             self.ranges.drain(..index);

@@ -1,5 +1,5 @@
-//! Reads and writes objects in an S3-compatible store. `rusty_s3` puts each request's signature into its URL, so a request's URL
-//! must never appear in an error or log message.
+//! Reads and writes objects in an S3-compatible store. `rusty_s3` puts each request's signature into its URL,
+//! so a request's URL must never appear in an error or log message.
 
 mod download;
 mod list;

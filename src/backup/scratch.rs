@@ -1,12 +1,13 @@
 //! Temporary files for a merge sort. Each file holds keys and their encoded rows, sorted by key.
 //!
-//! A record consists of the key's length (u32), the row's length (u32), a CRC32C of key and row, the key, and the row. A delete
-//! has an empty row.
+//! A record consists of the key's length (u32), the row's length (u32), a CRC32C of key and row, the key, and
+//! the row. A delete has an empty row.
 //!
 //! # Invariants
 //!
-//! The files have no names, so they disappear however the command ends. For an encrypted backup chain, the files are encrypted
-//! with a secret that exists only in memory. Their data then cannot be recovered from freed disk blocks either.
+//! The files have no names, so they disappear however the command ends. For an encrypted backup chain, the
+//! files are encrypted with a secret that exists only in memory. Their data then cannot be recovered from
+//! freed disk blocks either.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -25,8 +26,8 @@ const LARGE_TEMPORARY_DIRECTORY: &str = "/var/tmp";
 /// The buffer size of each open temporary file. It equals the chunk size of the age encryption format.
 const SCRATCH_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Creates a temporary file without a name, so that only this process can access it. Returns the directory that holds the file,
-/// and the file.
+/// Creates a temporary file without a name, so that only this process can access it. Returns the directory
+/// that holds the file, and the file.
 pub fn temporary_file() -> Result<(PathBuf, File), Error> {
     if std::env::var_os("TMPDIR").is_none()
         && let Ok(file) = tempfile::tempfile_in(LARGE_TEMPORARY_DIRECTORY)
@@ -61,8 +62,9 @@ impl Scratch {
     }
 
     pub fn create(&self) -> io::Result<RunWriter> {
-        // Put a buffer between the encryption and the file. The age library then writes its header into memory, which cannot
-        // fail. This matters because age would report an I/O error at that point only as unreadable debug text.
+        // Put a buffer between the encryption and the file. The age library then writes its header into
+        // memory, which cannot fail. This matters because age would report an I/O error at that point only as
+        // unreadable debug text.
         let file = BufWriter::with_capacity(SCRATCH_BUFFER_BYTES, tempfile::tempfile_in(&self.directory)?);
         let output = match &self.key {
             None => Output::Plain(file),
@@ -150,7 +152,8 @@ impl Read for FileCursor {
     }
 }
 
-/// Reads a sorted temporary file. It holds the next key in memory, but reads that key's row only when `pop` is called.
+/// Reads a sorted temporary file. It holds the next key in memory, but reads that key's row only when `pop`
+/// is called.
 pub struct RunReader {
     input: Box<dyn Read>,
     left: u64,
@@ -164,7 +167,8 @@ impl RunReader {
         self.key.as_deref()
     }
 
-    /// Removes and returns the next key and its row, or `None` at the end of the file. Fails if their checksum is wrong.
+    /// Removes and returns the next key and its row, or `None` at the end of the file. Fails if their
+    /// checksum is wrong.
     pub fn pop(&mut self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some(key) = self.key.take() else { return Ok(None) };
         let row = self.read(self.row_bytes)?;

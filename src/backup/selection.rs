@@ -8,8 +8,8 @@ use bytes::Bytes;
 pub enum Selector {
     Key(Bytes),
     Prefix(Bytes),
-    /// A pattern in which `*` matches any bytes, including `/`. If the pattern ends with `/`, it selects all keys that begin
-    /// with a match. Otherwise, it must match the entire key.
+    /// A pattern in which `*` matches any bytes, including `/`. If the pattern ends with `/`, it selects all
+    /// keys that begin with a match. Otherwise, it must match the entire key.
     Pattern(Bytes),
 }
 
@@ -22,8 +22,8 @@ impl Selector {
         }
     }
 
-    /// Whether this is an empty prefix, or a pattern with nothing but `*`. An unset shell variable can produce such a selector
-    /// by accident, so that more keys are selected than the user meant.
+    /// Whether this is an empty prefix, or a pattern with nothing but `*`. An unset shell variable can
+    /// produce such a selector by accident, so that more keys are selected than the user meant.
     pub fn is_blank(&self) -> bool {
         match self {
             Self::Key(_) => false,
@@ -44,8 +44,8 @@ impl Selector {
         }
     }
 
-    /// Whether this selector is a prefix that ends in the middle of a path segment of `key`. For example, the prefix `shop` does
-    /// so for the key `shop-test`.
+    /// Whether this selector is a prefix that ends in the middle of a path segment of `key`. For example, the
+    /// prefix `shop` does so for the key `shop-test`.
     fn splits_name_of(&self, key: &[u8]) -> bool {
         let Self::Prefix(prefix) = self else { return false };
         prefix.last().is_some_and(|last| !last.is_ascii_punctuation())
@@ -78,8 +78,8 @@ pub struct Selection {
 impl Selection {
     pub fn new(selectors: Vec<Selector>) -> Self {
         let mut ranges: Vec<_> = selectors.iter().map(Selector::range).collect();
-        // Make the ranges disjoint by dropping each range that lies within an earlier one. That is enough, because two prefixes
-        // overlap only if one contains the other.
+        // Make the ranges disjoint by dropping each range that lies within an earlier one. That is enough,
+        // because two prefixes overlap only if one contains the other.
         ranges.sort_by_key(|range| (range.key.clone(), range.is_key()));
         ranges.dedup_by(|later, earlier| earlier.contains(&later.key));
         Self { selectors, ranges }
@@ -97,8 +97,8 @@ impl Selection {
         &self.ranges
     }
 
-    /// Whether `key` is selected, but only by prefixes that end in the middle of one of its path segments. An example is the key
-    /// `shop-test` with the prefix `shop`.
+    /// Whether `key` is selected, but only by prefixes that end in the middle of one of its path segments. An
+    /// example is the key `shop-test` with the prefix `shop`.
     pub(crate) fn is_neighbour(&self, key: &[u8]) -> bool {
         let mut matching = self.selectors.iter().filter(|selector| selector.contains(key)).peekable();
         matching.peek().is_some() && matching.all(|selector| selector.splits_name_of(key))

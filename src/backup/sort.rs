@@ -2,23 +2,24 @@
 //!
 //! # Invariants
 //!
-//! Memory holds the sort buffer and, for each run (sorted temporary file) being merged, one key and the file's buffers. At most
-//! `MERGED_RUNS_MAX_COUNT` runs are merged at once.
+//! Memory holds the sort buffer and, for each run (sorted temporary file) being merged, one key and the
+//! file's buffers. At most `MERGED_RUNS_MAX_COUNT` runs are merged at once.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use crate::scratch::{Run, RunReader, Scratch};
 
-/// The most bytes of changes that are sorted in memory. They are then written to a sorted temporary file, called a run.
+/// The most bytes of changes that are sorted in memory. They are then written to a sorted temporary file,
+/// called a run.
 pub const SORT_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
-/// The memory that a buffered change takes in addition to its key and row: its share of a half-full B-tree node, and the
-/// overhead of two allocations.
+/// The memory that a buffered change takes in addition to its key and row: its share of a half-full B-tree
+/// node, and the overhead of two allocations.
 pub const ENTRY_OVERHEAD_BYTES: usize = 160;
 
-/// The most runs (sorted temporary files) that are merged at once. With the default buffer size, one merge pass is enough for 3
-/// GiB of changes.
+/// The most runs (sorted temporary files) that are merged at once. With the default buffer size, one merge
+/// pass is enough for 3 GiB of changes.
 const MERGED_RUNS_MAX_COUNT: usize = 64;
 
 pub struct Sorter {
@@ -27,7 +28,8 @@ pub struct Sorter {
     bytes: usize,
     max_bytes: usize,
     longest_key_bytes: usize,
-    /// The sorted temporary files, the oldest first. Each is paired with the number of merge passes that its data has been through.
+    /// The sorted temporary files, the oldest first. Each is paired with the number of merge passes that its
+    /// data has been through.
     runs: Vec<(u32, Run)>,
 }
 
@@ -52,8 +54,8 @@ impl Sorter {
         Sorted::open(&self.runs)
     }
 
-    /// How many runs (sorted temporary files) are merged at once, which is at least 2. The merge holds one key of each run in
-    /// memory, so the number is chosen to keep those keys within the sort buffer's size.
+    /// How many runs (sorted temporary files) are merged at once, which is at least 2. The merge holds one
+    /// key of each run in memory, so the number is chosen to keep those keys within the sort buffer's size.
     fn fan_in(&self) -> usize {
         (self.max_bytes / self.longest_key_bytes).clamp(2, MERGED_RUNS_MAX_COUNT)
     }
@@ -63,8 +65,8 @@ impl Sorter {
         std::mem::take(&mut self.buffer).into_iter().try_for_each(|(key, row)| run.push(&key, &row))?;
         self.bytes = 0;
         self.runs.push((0, run.finish()?));
-        // Merge only runs that have been through the same number of merges, so that each change is copied only a logarithmic
-        // number of times.
+        // Merge only runs that have been through the same number of merges, so that each change is copied
+        // only a logarithmic number of times.
         while let Some(first) = self.runs.len().checked_sub(self.fan_in())
             && self.runs[first].0 <= self.runs[self.runs.len() - 1].0
         {
@@ -87,8 +89,8 @@ impl Sorter {
 
 /// The output of a `Sorter`: yields the last change of each key, in key order.
 pub struct Sorted {
-    /// A reader for each sorted file that still has records, paired with the file's index (0 is the oldest). The readers are
-    /// ordered by their next key, and then by that index.
+    /// A reader for each sorted file that still has records, paired with the file's index (0 is the oldest).
+    /// The readers are ordered by their next key, and then by that index.
     readers: Vec<(usize, RunReader)>,
     /// The total size of the rows that have not been read.
     pub bytes_left: u64,

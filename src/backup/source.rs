@@ -1,4 +1,5 @@
-//! Opens a backup for reading from a file, a pipe or an S3 object. The backup is decrypted and unzipped as needed.
+//! Opens a backup for reading from a file, a pipe or an S3 object. The backup is decrypted and unzipped as
+//! needed.
 //!
 //! Only these things are copied to disk:
 //!
@@ -34,8 +35,8 @@ use crate::scratch::temporary_file;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// A backup in a file, a pipe or an S3 object. It can be opened for reading any number of times, unless `read_once` was called.
-/// Each `open` invalidates the readers that earlier calls returned.
+/// A backup in a file, a pipe or an S3 object. It can be opened for reading any number of times, unless
+/// `read_once` was called. Each `open` invalidates the readers that earlier calls returned.
 pub struct Source {
     path: PathBuf,
     identities: Identities,
@@ -80,8 +81,8 @@ impl Source {
         Ok(Self { identities: Identities::read(&args.identity)?, s3: args.s3.clone(), ..Self::at(path) })
     }
 
-    /// Creates a source whose backup is computed by `generator` each time it is opened. `path` names the input of that
-    /// computation, such as a backup chain.
+    /// Creates a source whose backup is computed by `generator` each time it is opened. `path` names the
+    /// input of that computation, such as a backup chain.
     pub fn generated(path: &Path, generator: Generator) -> Self {
         Self { generator: Some(generator), ..Self::at(path) }
     }
@@ -130,8 +131,8 @@ impl Source {
         Ok(Box::new(self.converted.get_or_init(|| converted).open().map_err(failed)?))
     }
 
-    /// Returns the backup that an etcd snapshot was converted to. It is `None` if the source is not an etcd snapshot, or has not
-    /// been opened yet.
+    /// Returns the backup that an etcd snapshot was converted to. It is `None` if the source is not an etcd
+    /// snapshot, or has not been opened yet.
     pub fn converted(&self) -> Option<&Converted> {
         self.converted.get()
     }
@@ -163,8 +164,8 @@ impl Source {
         Ok((open(&unzipped)?, Some(unzipped)))
     }
 
-    /// Fails unless a zipped file looks like a backup, an etcd snapshot or an encrypted file, judging by its first bytes in
-    /// `start`. The check avoids unzipping all of a file that cannot be used.
+    /// Fails unless a zipped file looks like a backup, an etcd snapshot or an encrypted file, judging by its
+    /// first bytes in `start`. The check avoids unzipping all of a file that cannot be used.
     fn ensure_known(&self, start: &[u8]) -> Result<(), Error> {
         if is_snapshot(start) || is_encrypted(&self.path, start)? {
             return Ok(());
@@ -221,14 +222,14 @@ impl Source {
         Input::new(plain).map_err(|error| read_error(&self.path, error))
     }
 
-    /// Returns the input as a regular file, and copies it to a temporary file if it is not one. Zip archives and etcd snapshots
-    /// need random access.
+    /// Returns the input as a regular file, and copies it to a temporary file if it is not one. Zip archives
+    /// and etcd snapshots need random access.
     fn as_file(&self, mut input: Input) -> Result<File, Error> {
         input.file.take().map_or_else(|| self.copy("read", &mut input.into_reader(), 0), Ok)
     }
 
-    /// Copies `from` to a temporary file. `from` is known to have at least `min_bytes`. If the disk has less free space than
-    /// that, the copy fails at once. This avoids filling a disk that a node may be using too.
+    /// Copies `from` to a temporary file. `from` is known to have at least `min_bytes`. If the disk has less
+    /// free space than that, the copy fails at once. This avoids filling a disk that a node may be using too.
     fn copy(&self, what: &'static str, from: &mut dyn Read, min_bytes: u64) -> Result<File, Error> {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let (directory, mut copy) = temporary_file()?;
@@ -249,9 +250,10 @@ impl Source {
     }
 }
 
-/// Converts an I/O error from reading the backup at `path` into a specific `Error`. An `Error` or `StorageError` inside it, such
-/// as an S3 failure, is unwrapped. Invalid or truncated data, for example from a failed decryption, is reported as a corrupt
-/// file. Anything else is reported as a failure to read the file.
+/// Converts an I/O error from reading the backup at `path` into a specific `Error`. An `Error` or
+/// `StorageError` inside it, such as an S3 failure, is unwrapped. Invalid or truncated data, for example from
+/// a failed decryption, is reported as a corrupt file. Anything else is reported as a failure to read the
+/// file.
 pub fn read_error(path: &Path, error: io::Error) -> Error {
     let path = path.to_owned();
     let error = match error.downcast::<Error>() {

@@ -1,5 +1,5 @@
-//! Collects rows in any order, and returns them sorted. If the rows do not fit into memory, they are kept in encrypted temporary
-//! files.
+//! Collects rows in any order, and returns them sorted. If the rows do not fit into memory, they are kept in
+//! encrypted temporary files.
 
 use std::collections::BTreeMap;
 
@@ -11,33 +11,34 @@ use crate::error::Error;
 use crate::scratch::Scratch;
 use crate::sort::{ENTRY_OVERHEAD_BYTES, Sorted, Sorter};
 
-/// Maximum size of the rows that are kept in memory before they move to temporary files. It exceeds the largest request size. A
-/// restore that fits into one write under the default request limits stays below this, and needs no temporary file.
+/// Maximum size of the rows that are kept in memory before they move to temporary files. It exceeds the
+/// largest request size. A restore that fits into one write under the default request limits stays below
+/// this, and needs no temporary file.
 const SPOOL_MEMORY_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 const _: () = assert!(REQUEST_CEILING_BYTES < SPOOL_MEMORY_MAX_BYTES);
 
 #[derive(Default)]
 pub(crate) struct Spool {
-    /// The encoded rows, by their sort keys. Encoding copies each row. That is intended: the original row is a slice of a whole
-    /// page of rows, and would keep that page in memory.
+    /// The encoded rows, by their sort keys. Encoding copies each row. That is intended: the original row is
+    /// a slice of a whole page of rows, and would keep that page in memory.
     memory: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
     files: Option<(Scratch, Sorter)>,
 }
 
 impl Spool {
-    /// Adds a row. Rows are returned in the order of `rank`, and then of their keys. A row replaces an earlier row with the same
-    /// rank and key.
+    /// Adds a row. Rows are returned in the order of `rank`, and then of their keys. A row replaces an
+    /// earlier row with the same rank and key.
     pub(crate) fn push(&mut self, rank: u64, row: &KeyValue) -> Result<(), Error> {
         self.insert([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec())
     }
 
-    /// Adds a row, like [`Self::push`]. Rows added this way are returned in order of key, then of revision, and then of
-    /// `number`, which orders a key's changes within one revision.
+    /// Adds a row, like [`Self::push`]. Rows added this way are returned in order of key, then of revision,
+    /// and then of `number`, which orders a key's changes within one revision.
     pub(crate) fn push_change(&mut self, row: &KeyValue, number: u64) -> Result<(), Error> {
-        // Encode the key so that it sorts before every longer key that begins with it, whatever revision is appended. Each zero
-        // byte becomes `0, 1`, and `0, 0` ends the key.
+        // Encode the key so that it sorts before every longer key that begins with it, whatever revision is
+        // appended. Each zero byte becomes `0, 1`, and `0, 0` ends the key.
         let escaped = Vec::from_iter(row.key.split(|byte| *byte == 0)).join(&[0, 1][..]);
         let order = [&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes(), &number.to_be_bytes()].concat();
         self.insert(order, row.encode_to_vec())

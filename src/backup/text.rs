@@ -4,7 +4,8 @@ use std::path::Path;
 
 use aspen_client::text;
 
-/// The size limit for a file of encryption keys or credentials. For comparison, a post-quantum public key takes 2 kB.
+/// The size limit for a file of encryption keys or credentials. For comparison, a post-quantum public key
+/// takes 2 kB.
 const TEXT_MAX_BYTES: u64 = 1024 * 1024;
 
 /// Returns the text of a file, or the reason why it cannot be read.

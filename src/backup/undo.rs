@@ -1,19 +1,21 @@
-//! Restores selected keys in the cluster with ordinary writes. Their values come from a source, such as a backup. `aspen undo`
-//! is a special case, which reverts the changes of some revisions.
+//! Restores selected keys in the cluster with ordinary writes. Their values come from a source, such as a
+//! backup. `aspen undo` is a special case, which reverts the changes of some revisions.
 //!
-//! The module `rules` decides what happens to one key, `plan` collects those decisions, and `writer` carries them out.
+//! The module `rules` decides what happens to one key, `plan` collects those decisions, and `writer` carries
+//! them out.
 //!
 //! # Invariants
 //!
-//! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a compaction
-//!   cannot stop a restore halfway.
-//! - A value that a client writes after the command has begun to read the cluster's keys is never overwritten or deleted.
-//! - An undo skips each key that a later revision has changed again. Optionally, it fails instead. If the undo fits into one
-//!   transaction, such a failure writes nothing at all.
-//! - Unless the user asks for it, an undo writes no key that has a lease or would get one. Such a key may be a lock.
-//!   A restore likewise writes no key that has a lease.
-//! - A key that had a lease is restored only with that same lease. An expired or revoked lease is granted again only if the user
-//!   asks for that.
+//! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes
+//!   nothing, and a compaction cannot stop a restore halfway.
+//! - A value that a client writes after the command has begun to read the cluster's keys is never overwritten
+//!   or deleted.
+//! - An undo skips each key that a later revision has changed again. Optionally, it fails instead. If the
+//!   undo fits into one transaction, such a failure writes nothing at all.
+//! - Unless the user asks for it, an undo writes no key that has a lease or would get one. Such a key may be
+//!   a lock. A restore likewise writes no key that has a lease.
+//! - A key that had a lease is restored only with that same lease. An expired or revoked lease is granted
+//!   again only if the user asks for that.
 
 mod deletions;
 mod leases;

@@ -1,8 +1,8 @@
 //! Syncs a large file in small steps while it is written.
 //!
-//! Otherwise the kernel would buffer gigabytes and write them at once. If a cluster member uses the same disk, that would delay
-//! the syncs of its Raft log. Synced pages are also dropped from the page cache, so that they do not evict that member's cached
-//! state.
+//! Otherwise the kernel would buffer gigabytes and write them at once. If a cluster member uses the same
+//! disk, that would delay the syncs of its Raft log. Synced pages are also dropped from the page cache, so
+//! that they do not evict that member's cached state.
 //!
 //! # Invariants
 //!
@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-/// Bytes that are written between two syncs. A cluster member that syncs its Raft log on the same disk then normally waits for
-/// only about this many bytes to be written. That takes 10 ms at 100 MB/s.
+/// Bytes that are written between two syncs. A cluster member that syncs its Raft log on the same disk then
+/// normally waits for only about this many bytes to be written. That takes 10 ms at 100 MB/s.
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// Maximum time to wait for the previous sync to finish. After it, writing continues anyway. The timeout is short, because the
-/// node that sends a backup aborts the transfer if the receiver stalls.
+/// Maximum time to wait for the previous sync to finish. After it, writing continues anyway. The timeout is
+/// short, because the node that sends a backup aborts the transfer if the receiver stalls.
 const STEP_TIMEOUT_MS: u64 = 1_000;
 
 #[derive(Default)]
@@ -29,8 +29,9 @@ pub struct Writeback {
 }
 
 impl Writeback {
-    /// Records that `bytes` more bytes were written to `file`. After every `STEP_BYTES`, it waits for the previous sync, and
-    /// starts the next one in the background. If the previous sync takes longer than `STEP_TIMEOUT_MS`, no new one is started.
+    /// Records that `bytes` more bytes were written to `file`. After every `STEP_BYTES`, it waits for the
+    /// previous sync, and starts the next one in the background. If the previous sync takes longer than
+    /// `STEP_TIMEOUT_MS`, no new one is started.
     pub async fn advance(&mut self, file: &File, bytes: usize) -> io::Result<()> {
         self.step_bytes += bytes;
         if self.step_bytes < STEP_BYTES {
@@ -60,12 +61,13 @@ fn sync(file: &File) -> io::Result<()> {
     use rustix::fs::{Advice, FsWord, fadvise, fstatfs};
 
     const FUSE_SUPER_MAGIC: FsWord = 0x6573_5546;
-    // Do not sync on a FUSE file system. It may be a mounted object store, which may upload the entire file at each sync.
+    // Do not sync on a FUSE file system. It may be a mounted object store, which may upload the entire file
+    // at each sync.
     if fstatfs(file).is_ok_and(|system| system.f_type == FUSE_SUPER_MAGIC) {
         return Ok(());
     }
-    // Read the length before the sync, so that only synced pages are dropped from the cache. More bytes are written during the
-    // sync, and they stay cached until the next sync.
+    // Read the length before the sync, so that only synced pages are dropped from the cache. More bytes are
+    // written during the sync, and they stay cached until the next sync.
     let synced_bytes = std::num::NonZeroU64::new(file.metadata()?.len());
     file.sync_data()?;
     fadvise(file, 0, synced_bytes, Advice::DontNeed).ok();

@@ -12,8 +12,8 @@ use hyper::{Request, header};
 use super::OperationError;
 use super::http::{HttpNodes, open};
 
-/// Timeout for a node to report its CPU time. The benchmark keeps running meanwhile, so a later answer would include CPU time
-/// from outside the measured period.
+/// Timeout for a node to report its CPU time. The benchmark keeps running meanwhile, so a later answer would
+/// include CPU time from outside the measured period.
 const FIGURES_TIMEOUT_MS: u64 = 2_000;
 
 /// The largest `/metrics` response that is accepted. A usual one is on the order of ten kilobytes.

@@ -1,4 +1,5 @@
-//! Sends the benchmark's operations to Aspen's HTTP API. It reuses connections, and does as little work as possible for each request.
+//! Sends the benchmark's operations to Aspen's HTTP API. It reuses connections, and does as little work as
+//! possible for each request.
 
 use std::sync::Arc;
 
@@ -32,8 +33,8 @@ pub struct HttpNodes {
     pub cluster_id: Option<ClusterId>,
 }
 
-/// A benchmark target that reaches the members over HTTP. Connections are assigned to members round-robin, and the benchmark's
-/// clients are assigned to connections in the same way.
+/// A benchmark target that reaches the members over HTTP. Connections are assigned to members round-robin,
+/// and the benchmark's clients are assigned to connections in the same way.
 #[derive(Debug)]
 pub struct HttpTarget {
     nodes: HttpNodes,
@@ -54,7 +55,8 @@ pub struct HttpSession {
 }
 
 impl HttpTarget {
-    /// Creates a benchmark target that spreads the load over `connections` HTTP connections to `nodes`. It opens no connection yet.
+    /// Creates a benchmark target that spreads the load over `connections` HTTP connections to `nodes`. It
+    /// opens no connection yet.
     pub fn new(nodes: HttpNodes, connections: usize) -> Self {
         Self { nodes, connections: (0..connections).map(|_| Connection::default()).collect() }
     }
@@ -121,8 +123,8 @@ impl Session for HttpSession {
         let response = sender.send_request(request).await.map_err(failed)?;
         let status = response.status();
         let body = response.into_body().collect().await.map_err(failed)?.to_bytes();
-        // Put the connection back for reuse only now that the response has been read to its end. After an error or a
-        // cancellation above, it is dropped instead.
+        // Put the connection back for reuse only now that the response has been read to its end. After an
+        // error or a cancellation above, it is dropped instead.
         *connection = Some(sender);
         if status.is_success() {
             Ok(())

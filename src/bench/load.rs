@@ -1,14 +1,14 @@
 //! Runs the benchmark's clients, and records their latencies.
 //!
-//! An operation is measured if it was scheduled within the measured period, even if it ends later. Otherwise a stall at the end
-//! of a run would go unnoticed. If a request rate is set, operations that were scheduled but never sent count too. Their latency
-//! is the time that they had waited when the run ended.
+//! An operation is measured if it was scheduled within the measured period, even if it ends later. Otherwise
+//! a stall at the end of a run would go unnoticed. If a request rate is set, operations that were scheduled
+//! but never sent count too. Their latency is the time that they had waited when the run ended.
 //!
 //! # Invariants
 //!
 //! - A client connects within `CONNECT_TIMEOUT_MS`, and an operation ends within `OPERATION_TIMEOUT_MS`.
-//! - Every operation that is scheduled within the measured period is counted exactly once: as succeeded, failed or not sent. Of
-//!   the warm-up's operations, only the failed ones are counted.
+//! - Every operation that is scheduled within the measured period is counted exactly once: as succeeded,
+//!   failed or not sent. Of the warm-up's operations, only the failed ones are counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ const OPERATION_TIMEOUT_MS: u64 = 10_000;
 /// Timeout for a client to connect. It is long enough for a handshake through a relay server.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
-/// The most histogram updates that a client makes at the end of a run, to record its operations that were scheduled but never
-/// sent. If there are more such operations, each update records several at once.
+/// The most histogram updates that a client makes at the end of a run, to record its operations that were
+/// scheduled but never sent. If there are more such operations, each update records several at once.
 const LEFT_STEPS_MAX_COUNT: u64 = 100_000;
 
 /// The most clients of one benchmark run. Each client may have its own connection.
@@ -43,20 +43,20 @@ const DIGITS: u8 = 3;
 /// The latencies and failure counts of one kind of operation.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// The latencies in microseconds, without those of failed operations. An operation that was never sent is recorded with the
-    /// time that it had waited, because its latency would have been at least that.
+    /// The latencies in microseconds, without those of failed operations. An operation that was never sent is
+    /// recorded with the time that it had waited, because its latency would have been at least that.
     pub latency_us: Histogram<u64>,
     /// Operations that failed, including those of the warm-up.
     pub errors: u64,
-    /// The number of operations that were scheduled but not sent before the run ended, because their client was still waiting
-    /// for an earlier answer.
+    /// The number of operations that were scheduled but not sent before the run ended, because their client
+    /// was still waiting for an earlier answer.
     pub not_sent: u64,
 }
 
 impl Default for Measured {
     fn default() -> Self {
-        // The histogram has no maximum, and grows as needed, because latency has no useful bound. If the request rate is too
-        // high for the store, an operation can wait for as long as the run lasts.
+        // The histogram has no maximum, and grows as needed, because latency has no useful bound. If the
+        // request rate is too high for the store, an operation can wait for as long as the run lasts.
         let latency_us = Histogram::new(DIGITS).expect("the number of digits is valid");
         Self { latency_us, errors: 0, not_sent: 0 }
     }
@@ -81,7 +81,8 @@ pub struct Outcome {
     pub kinds: BTreeMap<Kind, Measured>,
     /// The length of the measured period, which excludes the warm-up.
     pub measured: Duration,
-    /// One client's first error, kept as an example for the report. It need not be the earliest error of the run.
+    /// One client's first error, kept as an example for the report. It need not be the earliest error of the
+    /// run.
     pub first_error: Option<OperationError>,
 }
 
@@ -108,8 +109,8 @@ impl Done {
     }
 }
 
-/// Writes each key once, so that the benchmark's reads find values. It stops at the first failure, because a store that times
-/// out on one key would take hours for all keys.
+/// Writes each key once, so that the benchmark's reads find values. It stops at the first failure, because a
+/// store that times out on one key would take hours for all keys.
 ///
 /// # Errors
 /// If a client cannot connect, or a key cannot be set.
@@ -192,7 +193,8 @@ impl Client {
         let mut outcome = Outcome::default();
         let pace = self.plan.rate.map(|rate| Duration::from_secs_f64(self.plan.clients as f64 / rate));
         let pace = pace.map(|pace| pace.max(Duration::from_nanos(1)));
-        // If a request rate is set, stagger the clients' first operations, so that they do not all start at the same moment.
+        // If a request rate is set, stagger the clients' first operations, so that they do not all start at
+        // the same moment.
         let mut due = Instant::now()
             + pace.map_or(Duration::ZERO, |pace| pace.mul_f64(self.client as f64 / self.plan.clients as f64));
         loop {
@@ -229,15 +231,16 @@ impl Client {
         }
     }
 
-    /// At the end of the run, records this client's remaining scheduled operations as not sent. It counts those that are
-    /// scheduled within the measured period, from `due` on. `pace` is the interval between two operations.
+    /// At the end of the run, records this client's remaining scheduled operations as not sent. It counts
+    /// those that are scheduled within the measured period, from `due` on. `pace` is the interval between two
+    /// operations.
     fn leave(&self, due: Instant, pace: Duration, rng: &mut SmallRng, outcome: &mut Outcome) {
         let now = Instant::now();
         let mut due = due.max(self.measured_from);
         let backlog = self.until.duration_since(due).as_nanos().div_ceil(pace.as_nanos());
         let mut left = u64::try_from(backlog).unwrap_or(u64::MAX);
-        // Normally, record the operations one at a time. At a very high request rate, that could take as long as the run itself,
-        // so record them in groups.
+        // Normally, record the operations one at a time. At a very high request rate, that could take as long
+        // as the run itself, so record them in groups.
         let at_once = left.div_ceil(LEFT_STEPS_MAX_COUNT).max(1);
         while left > 0 {
             let count = at_once.min(left);

@@ -26,7 +26,8 @@ pub enum Kind {
     StaleGet,
     /// Read up to [`RANGE_KEYS`] keys, linearizably.
     Range,
-    /// Set a key in a transaction with one comparison and one put. The comparison checks the key's version, and always holds.
+    /// Set a key in a transaction with one comparison and one put. The comparison checks the key's version,
+    /// and always holds.
     Txn,
 }
 
@@ -137,8 +138,8 @@ pub struct Plan {
     pub warmup: Duration,
     /// How long the measurement lasts, after the warm-up.
     pub duration: Duration,
-    /// The target number of operations per second, for all clients together. With `None`, the clients send as fast as the store
-    /// answers.
+    /// The target number of operations per second, for all clients together. With `None`, the clients send as
+    /// fast as the store answers.
     pub rate: Option<f64>,
     /// The seed for the random choice of operations, keys and values.
     pub seed: u64,
@@ -151,8 +152,8 @@ pub struct Operation {
     pub kind: Kind,
     /// The key to read or write. For a range operation, it is the start of the range.
     pub key: String,
-    /// The value to write, which is empty for reads. It has only printable characters, so that text protocols can carry it
-    /// without escaping.
+    /// The value to write, which is empty for reads. It has only printable characters, so that text protocols
+    /// can carry it without escaping.
     pub value: String,
 }
 

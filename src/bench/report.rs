@@ -29,8 +29,8 @@ pub struct Report {
     pub ops_per_s: f64,
     /// Operations that failed, including those of the warm-up.
     pub errors: u64,
-    /// Operations that were due at the requested rate, but were still not sent when the run ended. More than a few mean that the
-    /// store could not keep up with that rate.
+    /// Operations that were due at the requested rate, but were still not sent when the run ended. More than
+    /// a few mean that the store could not keep up with that rate.
     pub not_sent: u64,
     /// The message of one client's first error, as an example. It need not be the earliest error of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,10 +51,11 @@ pub struct KindReport {
     pub operations: u64,
     /// Operations that failed, including those of the warm-up.
     pub errors: u64,
-    /// Operations that were due, but were still not sent when the run ended. Each counts in the latencies with the time that it
-    /// had waited by then.
+    /// Operations that were due, but were still not sent when the run ended. Each counts in the latencies
+    /// with the time that it had waited by then.
     pub not_sent: u64,
-    /// Operations per second. Only those that were scheduled within the measured period and succeeded are counted.
+    /// Operations per second. Only those that were scheduled within the measured period and succeeded are
+    /// counted.
     pub ops_per_s: f64,
     /// Latency that half of the operations stay below, in milliseconds.
     pub p50_ms: f64,
@@ -110,8 +111,8 @@ impl KindReport {
     }
 }
 
-/// Writes the latencies as an HDR histogram log, in microseconds. The log has one interval for each kind of operation, tagged
-/// with that kind.
+/// Writes the latencies as an HDR histogram log, in microseconds. The log has one interval for each kind of
+/// operation, tagged with that kind.
 ///
 /// # Errors
 /// If writing to `out` fails.

@@ -1,5 +1,6 @@
-//! The `aspen-node` binary. It parses the flags, loads the configuration, sets up logging, and runs the node until a signal or
-//! an error stops it. Its subcommands generate a key, or work on a stopped node's data directory.
+//! The `aspen-node` binary. It parses the flags, loads the configuration, sets up logging, and runs the node
+//! until a signal or an error stops it. Its subcommands generate a key, or work on a stopped node's data
+//! directory.
 
 #![deny(missing_docs)]
 
@@ -26,19 +27,19 @@ use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
-/// On a machine with at most this many cores, all async tasks run on one thread by default. With so few cores, waking tasks
-/// across threads costs more than parallelism gains. The second core is still used, by the threads that sync the Raft log and
-/// checkpoint the state.
+/// On a machine with at most this many cores, all async tasks run on one thread by default. With so few
+/// cores, waking tasks across threads costs more than parallelism gains. The second core is still used, by
+/// the threads that sync the Raft log and checkpoint the state.
 const ONE_THREAD_CORES_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
-/// The exit code for failures that a restart cannot fix, such as invalid flags or settings, or a lost data directory. The
-/// service manager must not restart a node that exits with this code.
+/// The exit code for failures that a restart cannot fix, such as invalid flags or settings, or a lost data
+/// directory. The service manager must not restart a node that exits with this code.
 const REFUSED: u8 = 2;
 
-/// The environment variable in which a failed node passes its error to the new process, when it restarts itself by executing
-/// this binary again. If it is set, the new process checks the data directory.
+/// The environment variable in which a failed node passes its error to the new process, when it restarts
+/// itself by executing this binary again. If it is set, the new process checks the data directory.
 const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 
 fn main() -> ExitCode {
@@ -87,8 +88,9 @@ fn main() -> ExitCode {
         }
         return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
-    // Record whether all configured TLS files exist and are not empty. A missing or empty file may still be written later, for
-    // example by an ACME client. So in that case, a TLS error gets an exit code that allows an automatic restart.
+    // Record whether all configured TLS files exist and are not empty. A missing or empty file may still be
+    // written later, for example by an ACME client. So in that case, a TLS error gets an exit code that
+    // allows an automatic restart.
     let tls_files = [&loaded.config.tls_cert, &loaded.config.tls_key, &loaded.config.client_ca];
     let has_tls_files = tls_files
         .into_iter()
@@ -97,13 +99,14 @@ fn main() -> ExitCode {
     let exit = match run(flags, loaded) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Flush the queued log messages first, because a full queue would drop the error that is logged next.
+            // Flush the queued log messages first, because a full queue would drop the error that is logged
+            // next.
             logging::flush();
             // Logging only the outermost error is enough, because each error's message includes its cause.
             tracing::error!("the node exits: {error}");
             let is_final = |error: &NodeError| match error {
-                // Forbid an automatic restart if the data directory is gone. A restart would create an empty directory, and
-                // might bootstrap an empty cluster.
+                // Forbid an automatic restart if the data directory is gone. A restart would create an empty
+                // directory, and might bootstrap an empty cluster.
                 NodeError::DataDir(DataDirError::Gone { .. }) => true,
                 NodeError::Medium(error) => error.is_refusal(),
                 NodeError::Tls(_) => has_tls_files,
@@ -187,7 +190,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let metrics = metrics::install()?;
     netwatch::configure_node(&config.relay(), config.networks());
     let runtime = runtime(config.threads)?;
-    // Look up the binary's path now, for a later restart, because a package upgrade may replace the file while the node runs.
+    // Look up the binary's path now, for a later restart, because a package upgrade may replace the file
+    // while the node runs.
     let program = std::env::current_exe();
     let stop = Stop::default();
     let node = async || {
@@ -204,8 +208,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     let result = runtime.block_on(node());
-    // Wait only a limited time for the remaining tasks. The important ones have already stopped, and one that hangs must not
-    // keep the process from exiting.
+    // Wait only a limited time for the remaining tasks. The important ones have already stopped, and one that
+    // hangs must not keep the process from exiting.
     runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
     let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
         Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
@@ -221,12 +225,14 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     result
 }
 
-/// Restarts the node by executing `program` in place of this process, so the process ID stays the same. Returns only if that fails.
+/// Restarts the node by executing `program` in place of this process, so the process ID stays the same.
+/// Returns only if that fails.
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
-    // Unblock the signals if an upgrade has replaced the binary, because the new build may not expect to start with blocked
-    // signals. An upgrade is detected by the kernel no longer reporting `program` as this process's executable.
+    // Unblock the signals if an upgrade has replaced the binary, because the new build may not expect to
+    // start with blocked signals. An upgrade is detected by the kernel no longer reporting `program` as this
+    // process's executable.
     if !std::env::current_exe().is_ok_and(|running| running == program) {
         Signals::unblock();
     }
@@ -251,7 +257,8 @@ fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
 }
 
 fn announce(banner: &Banner) {
-    // Ignore a write error. The parent process may have closed the node's standard output, which is no reason to stop.
+    // Ignore a write error. The parent process may have closed the node's standard output, which is no reason
+    // to stop.
     write!(std::io::stdout().lock(), "{}", shown(banner)).ok();
     tracing::info!(node_id = %banner.peer.node_id, http_addr = %banner.http_addr, "the node is up: {}", banner.status.detail);
 }
@@ -268,7 +275,8 @@ fn print_error(error: &anyhow::Error) {
     writeln!(std::io::stderr().lock(), "aspen-node: {}", shown(error)).ok();
 }
 
-/// Makes a message safe to print outside the log, by hiding passwords and control characters. Line breaks are kept.
+/// Makes a message safe to print outside the log, by hiding passwords and control characters. Line breaks are
+/// kept.
 fn shown(message: &impl ToString) -> String {
     printable::lines(&printable::without_passwords(&printable::without_passwords_of_arguments(
         &message.to_string(),

@@ -25,8 +25,8 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(shell) => shell.run(&runtime, known, terminal),
         None => runtime.block_on(aspen_cli::run(aspen_cli::parse_with_hints(), known, terminal)),
     };
-    // Shut the runtime down without waiting. Dropping it would block on DNS lookups that have timed out, because those cannot be
-    // cancelled and keep running.
+    // Shut the runtime down without waiting. Dropping it would block on DNS lookups that have timed out,
+    // because those cannot be cancelled and keep running.
     runtime.shutdown_background();
     Ok(exit.into())
 }

@@ -62,8 +62,9 @@ fn home_path() -> impl TypedValueParser<Value = PathBuf> {
 #[derive(Clone, Debug, Parser)]
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
-    /// Comma-separated client addresses of members (port 4600 if omitted), or `unix:///PATH`; if one fails, the next is tried
-    /// [default: that of the node in ASPEN_CONFIG or /etc/aspen/aspen.toml, or http://127.0.0.1:4600]
+    /// Comma-separated client addresses of members (port 4600 if omitted), or `unix:///PATH`; if one fails,
+    /// the next is tried [default: that of the node in ASPEN_CONFIG or /etc/aspen/aspen.toml, or
+    /// http://127.0.0.1:4600]
     #[arg(
         long,
         global = true,
@@ -78,7 +79,8 @@ pub struct Globals {
     #[arg(long, global = true, env = "ASPEN_CLUSTER_ID", value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 
-    /// File that contains the bearer token [default: for the local node, its own token if that is readable and --cert is not given]
+    /// File that contains the bearer token [default: for the local node, its own token if that is readable
+    /// and --cert is not given]
     #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE", value_parser = home_path())]
     pub token_file: Option<PathBuf>,
 
@@ -86,7 +88,8 @@ pub struct Globals {
     #[arg(long, global = true, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub user: Option<String>,
 
-    /// File of mode 0600 with the password of --user [default: ASPEN_PASSWORD_FILE, the text of ASPEN_PASSWORD, or a prompt]
+    /// File of mode 0600 with the password of --user [default: ASPEN_PASSWORD_FILE, the text of
+    /// ASPEN_PASSWORD, or a prompt]
     #[arg(long, global = true, value_name = "FILE", value_parser = home_path())]
     pub password_file: Option<PathBuf>,
 
@@ -94,8 +97,9 @@ pub struct Globals {
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
-    /// PEM file with the CA certificates for the https:// addresses in --addr [default: on a member with auto_tls, the
-    /// cluster's CA; otherwise the local node's certificate for that node, and the system's CAs for others]
+    /// PEM file with the CA certificates for the https:// addresses in --addr [default: on a member with
+    /// auto_tls, the cluster's CA; otherwise the local node's certificate for that node, and the system's CAs
+    /// for others]
     #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert", value_parser = home_path())]
     pub ca_cert: Option<PathBuf>,
 
@@ -147,16 +151,18 @@ pub enum Command {
     /// Measure the load of the whole cluster by client and by prefix: requests, bytes, errors and watches
     #[command(after_help = "Examples:\n  aspen top\n  aspen top /registry/ --for 10s")]
     Top(TopArgs),
-    /// Show what takes space: keys, bytes and history for each next path segment, and the largest keys with their history
+    /// Show what takes space: keys, bytes and history for each next path segment, and the largest keys with
+    /// their history
     #[command(after_help = "Examples:\n  aspen du\n  aspen du /registry/ --limit 50")]
     Du(DuArgs),
-    /// Wait until the local node serves and, unless it is a permanent learner, votes; exits with 3 at the timeout
+    /// Wait until the local node serves and, unless it is a permanent learner, votes; exits with 3 at the
+    /// timeout
     WaitReady {
         /// Longest wait [default: --timeout, or 60s]
         #[arg(long, value_name = "TIME", value_parser = duration::wait)]
         within: Option<Duration>,
-        /// Ask only this socket, which needs no credentials [default: /run/aspen/ready.sock if it exists and --addr is
-        /// not set; otherwise the client port]
+        /// Ask only this socket, which needs no credentials [default: /run/aspen/ready.sock if it exists and
+        /// --addr is not set; otherwise the client port]
         #[arg(long, value_name = "FILE", value_parser = home_path())]
         socket: Option<PathBuf>,
     },
@@ -242,7 +248,8 @@ pub enum Command {
     /// List or remove the peers of the node at --addr, or give it their new addresses
     #[command(subcommand)]
     Peer(PeerCommand),
-    /// Bootstrap a new cluster with the node at --addr as its only member; exits with 3 if it is not serving yet
+    /// Bootstrap a new cluster with the node at --addr as its only member; exits with 3 if it is not serving
+    /// yet
     Init {
         /// Bootstrap even if another cluster was seen at this address before
         #[arg(long)]
@@ -276,8 +283,8 @@ pub enum Command {
     /// Print the keys of a prefix as JSON, for editing and for `aspen import --file FILE`
     #[command(after_help = EXPORT_HELP)]
     Export(ExportArgs),
-    /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until interrupted; or import
-    /// a file of `aspen export`
+    /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until
+    /// interrupted; or import a file of `aspen export`
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Benchmark the nodes at --addr: measure throughput and latency
@@ -292,12 +299,14 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether this command logs in when a user name is given. If it does not, the user must not be asked for a password.
+    /// Whether this command logs in when a user name is given. If it does not, the user must not be asked for
+    /// a password.
     pub(super) fn logs_in(&self) -> bool {
         self.uses_addresses() && !matches!(self, Self::WaitReady { .. } | Self::Ui(_) | Self::Init { .. })
     }
 
-    /// Whether this command contacts the nodes of `--addr`. Offline commands, such as the check of a backup file, do not.
+    /// Whether this command contacts the nodes of `--addr`. Offline commands, such as the check of a backup
+    /// file, do not.
     pub(super) fn uses_addresses(&self) -> bool {
         match self {
             Self::Completion { .. } | Self::Connect(_) | Self::Ca(_) | Self::Token(_) => false,

@@ -1,4 +1,5 @@
-//! `aspen backup`: writes a backup to a file, an S3 object or a pipe. It also checks and lists existing backups.
+//! `aspen backup`: writes a backup to a file, an S3 object or a pipe. It also checks and lists existing
+//! backups.
 //!
 //! # Invariants
 //!
@@ -88,15 +89,16 @@ pub(super) async fn run(
         true => {
             aspen_backup::abandoned::remove(&destination).await;
             let body = begin(client, format, None).await?;
-            // The backup's name needs the cluster ID, which the client has just learned from the node's response.
+            // The backup's name needs the cluster ID, which the client has just learned from the node's
+            // response.
             let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
             (destination.join(&Name::format(now_ms(), cluster_id, recipients.any())), Some(body))
         }
         false => (destination, None),
     };
     let mut output = match (&body, args.force) {
-        // The backup's name was just generated, so it cannot exist yet. Skip the check for an existing file: the node has
-        // already begun to send, and would have to wait while S3 answers.
+        // The backup's name was just generated, so it cannot exist yet. Skip the check for an existing file:
+        // the node has already begun to send, and would have to wait while S3 answers.
         (Some(_), _) => destination.create_unchecked()?,
         (None, true) => destination.replace()?,
         (None, false) => destination.create().await?,
@@ -114,14 +116,15 @@ pub(super) async fn run(
         }
     };
     let path = destination.path();
-    // If printing fails, return that error only at the end, so that the cluster is still notified that the backup succeeded.
+    // If printing fails, return that error only at the end, so that the cluster is still notified that the
+    // backup succeeded.
     let printed = terminal.result(
         &BackupSummary::new(&verified, &path),
         &format!("{}: {}", path.display(), verified.describe()),
     );
     let printed = printed.and_then(|()| terminal.flush());
-    // If the backup is of an earlier revision, do not notify the cluster of it. That would wrongly clear the alert that recent
-    // backups are missing.
+    // If the backup is of an earlier revision, do not notify the cluster of it. That would wrongly clear the
+    // alert that recent backups are missing.
     if at.is_some() {
         return printed.map(|()| Exit::Done);
     }
@@ -137,7 +140,8 @@ pub(super) async fn run(
     printed.map(|()| Exit::Done)
 }
 
-/// Asks a node to begin streaming a backup: of the revision `at` if that is given, and otherwise of the newest revision.
+/// Asks a node to begin streaming a backup: of the revision `at` if that is given, and otherwise of the
+/// newest revision.
 async fn begin(
     client: &KvClient,
     format: BackupFormat,
@@ -154,8 +158,8 @@ async fn begin(
     if at.is_some() { begun.map_err(past::explain) } else { begun }
 }
 
-/// Writes a backup to the standard output. The cluster is not notified of a successful backup, because only the pipe's reader
-/// knows whether it was stored.
+/// Writes a backup to the standard output. The cluster is not notified of a successful backup, because only
+/// the pipe's reader knows whether it was stored.
 async fn pipe(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -178,8 +182,8 @@ async fn pipe(
     Ok(Exit::Done)
 }
 
-/// Waits for SIGINT or SIGTERM during an S3 upload, so that the caller can abort the upload and leave no parts in the
-/// store. For a file, it never returns.
+/// Waits for SIGINT or SIGTERM during an S3 upload, so that the caller can abort the upload and leave no
+/// parts in the store. For a file, it never returns.
 pub(crate) async fn interruption(destination: &Destination) -> CliError {
     if let Destination::File(_) = destination {
         return std::future::pending().await;
@@ -191,8 +195,8 @@ pub(crate) async fn interruption(destination: &Destination) -> CliError {
     StorageError::Interrupted.into()
 }
 
-/// Downloads a backup into `output`, and gives it its final name. If the caller has already requested the backup, it passes the
-/// node's response as `body`.
+/// Downloads a backup into `output`, and gives it its final name. If the caller has already requested the
+/// backup, it passes the node's response as `body`.
 async fn store(
     client: &KvClient,
     body: Option<BackupBody>,
@@ -210,8 +214,8 @@ async fn store(
     Ok(verified)
 }
 
-/// Notifies the cluster that a backup was stored. Then, if `keep` is given, deletes the cluster's older backups that it does not
-/// keep. Returns how many it deleted.
+/// Notifies the cluster that a backup was stored. Then, if `keep` is given, deletes the cluster's older
+/// backups that it does not keep. Returns how many it deleted.
 async fn report_and_prune(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -227,7 +231,8 @@ async fn report_and_prune(
     Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
 }
 
-/// Removes the incomplete output of a failed command. Without `--json`, prints a note if an S3 upload cannot be aborted.
+/// Removes the incomplete output of a failed command. Without `--json`, prints a note if an S3 upload cannot
+/// be aborted.
 pub(crate) async fn discard(terminal: &mut Terminal<'_>, output: Output) {
     if !output.discard().await && !terminal.is_json() {
         terminal.note("the incomplete upload could not be aborted, and its parts remain in the store");

@@ -33,8 +33,8 @@ pub(super) async fn over_http(
     run(target, plan, Some(&nodes), terminal, args).await
 }
 
-/// Runs the benchmark over iroh, against the nodes given in `--iroh`. Also reports the CPU time of the nodes in `measured`, if
-/// any, which it reads over HTTP.
+/// Runs the benchmark over iroh, against the nodes given in `--iroh`. Also reports the CPU time of the nodes
+/// in `measured`, if any, which it reads over HTTP.
 pub(super) async fn over_iroh(
     measured: Option<HttpNodes>,
     terminal: &mut Terminal<'_>,

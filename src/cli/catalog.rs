@@ -1,5 +1,5 @@
-//! Sends the catalog (users, roles, clients and leases) of a backup or an import to a cluster, and prints what was
-//! added.
+//! Sends the catalog (users, roles, clients and leases) of a backup or an import to a cluster, and prints
+//! what was added.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use crate::error::CliError;
 use crate::output::Terminal;
 
-/// Longest wait for a new cluster to set its cluster version, which decides what features it may use. The cluster sets it a
-/// moment after its first election.
+/// Longest wait for a new cluster to set its cluster version, which decides what features it may use. The
+/// cluster sets it a moment after its first election.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Timeout of the request that aborts a restore. If that request fails, the leader aborts the restore by itself after the
-/// restore has been idle for some time.
+/// Timeout of the request that aborts a restore. If that request fails, the leader aborts the restore by
+/// itself after the restore has been idle for some time.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a cluster can restore a backup's catalog: its users, roles, clients and leases.
@@ -26,8 +26,8 @@ pub(super) enum Support {
     Ready,
     /// All members support catalogs, but the cluster version has not been raised yet.
     Soon,
-    /// The cluster accepts no catalog, because a member runs an older build or the backend does not support restores. An import
-    /// also uses this value if the user lacks the permission to restore.
+    /// The cluster accepts no catalog, because a member runs an older build or the backend does not support
+    /// restores. An import also uses this value if the user lacks the permission to restore.
     Lacking,
 }
 
@@ -46,14 +46,14 @@ pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
     }
 }
 
-/// Whether this client has the permissions for a restore. It sends a harmless restore request, and returns false only if that is
-/// refused for lack of permission.
+/// Whether this client has the permissions for a restore. It sends a harmless restore request, and returns
+/// false only if that is refused for lack of permission.
 pub(super) async fn may_restore(client: &KvClient) -> bool {
     !probe(client).await.is_err_and(|error| lacks_permission(&error))
 }
 
-/// Sends a restore request that changes nothing, so that the caller can see how the cluster answers. The request carries an
-/// empty catalog and a random ID that belongs to no restore.
+/// Sends a restore request that changes nothing, so that the caller can see how the cluster answers. The
+/// request carries an empty catalog and a random ID that belongs to no restore.
 pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
     client.restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default())).await.map(drop)
 }
@@ -69,8 +69,8 @@ pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatal
     Ok(())
 }
 
-/// Asks the cluster to abort restore `id` and discard the data uploaded for it. A failure is ignored, because the leader
-/// discards that data later by itself.
+/// Asks the cluster to abort restore `id` and discard the data uploaded for it. A failure is ignored, because
+/// the leader discards that data later by itself.
 pub(super) async fn abort_upload(client: &KvClient, id: RestoreId) {
     let abort = RestoreStep::abort(Some(id));
     tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! The cluster shows a token only once. So the directory is checked before the client is added, and an existing token
-//! file is never replaced.
+//! The cluster shows a token only once. So the directory is checked before the client is added, and an
+//! existing token file is never replaced.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Write};

@@ -32,8 +32,9 @@ pub(super) async fn status(
     } else {
         let detail = reach.complete_report(&status.detail);
         let lost = LostMembers::of(overview);
-        // If there is no leader and some members are unreachable, the warning about those members already explains why there is
-        // no leader. In that case, print only the status text's first clause at the top, and move the rest below the table.
+        // If there is no leader and some members are unreachable, the warning about those members already
+        // explains why there is no leader. In that case, print only the status text's first clause at the
+        // top, and move the rest below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
         let (headline, remarks) =
             detail.split_once(CLAUSE_SEPARATOR).filter(|_| is_explained).unwrap_or((&detail, ""));
@@ -44,7 +45,8 @@ pub(super) async fn status(
         print_summary(terminal, status)?;
         nodes::print_backups(terminal, details.backups)?;
         if overview.nodes.is_empty() {
-            // A node of an older release does not return a report for each member, so print its plain member list instead.
+            // A node of an older release does not return a report for each member, so print its plain member
+            // list instead.
             print_members_below(terminal, status)?;
         } else {
             terminal.line("")?;
@@ -77,8 +79,8 @@ fn print_state(terminal: &mut Terminal<'_>, status: &ClusterStatus, detail: &str
 fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
     let ClusterStatus { term, revision, compacted_revision, .. } = status;
     let cluster = status.cluster_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    // Show no leader in the state `NoLeader`. In that state, `status.leader` still names the previous leader, until a new one is
-    // elected.
+    // Show no leader in the state `NoLeader`. In that state, `status.leader` still names the previous leader,
+    // until a new one is elected.
     let leader = status.leader.filter(|_| status.state != NodeState::NoLeader);
     let leader = leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
@@ -129,8 +131,8 @@ pub(super) async fn member(
 
 /// Returns the cluster's current voters without the members in `demoted`.
 async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTreeSet<NodeId>, CliError> {
-    // A linearizable read makes the node catch up, so that the member list fetched below has the current voters. A refusal of
-    // the read is ignored, because an operator may lack the permission to read keys.
+    // A linearizable read makes the node catch up, so that the member list fetched below has the current
+    // voters. A refusal of the read is ignored, because an operator may lack the permission to read keys.
     if let Err(error) = client.read(RangeRequest::get("\0")).await
         && error.is_unavailable()
     {
@@ -142,15 +144,16 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
     let demoted = demoted.iter().map(|member| names::find(&members, member));
     let demoted = demoted.collect::<Result<BTreeSet<_>, _>>()?;
     if !demoted.is_subset(&voters) && !demoted.is_disjoint(&voters) {
-        // `demoted` has both voters and learners. The cluster should refuse to demote a learner that is about to be promoted,
-        // but makes that check only in requests that demote no voter. So first send such a request, with the voters unchanged.
+        // `demoted` has both voters and learners. The cluster should refuse to demote a learner that is about
+        // to be promoted, but makes that check only in requests that demote no voter. So first send such a
+        // request, with the voters unchanged.
         client.set_voters(voters.clone()).await?;
     }
     Ok(&voters - &demoted)
 }
 
-/// Demotes or removes members. Even with `--force`, the change is first tried without force. If the cluster refuses it because
-/// it endangers the quorum, that risk is printed, and the change is then forced.
+/// Demotes or removes members. Even with `--force`, the change is first tried without force. If the cluster
+/// refuses it because it endangers the quorum, that risk is printed, and the change is then forced.
 async fn demote_or_remove(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -185,15 +188,15 @@ async fn transfer_leader(
     Ok(Exit::Done)
 }
 
-/// Returns the voter that will take over from `leader` because it has a higher `leader_priority`. If several healthy voters do,
-/// it is the one with the highest priority. Returns `None` if there is no such voter, or if the queried node cannot report the
-/// priorities.
+/// Returns the voter that will take over from `leader` because it has a higher `leader_priority`. If several
+/// healthy voters do, it is the one with the highest priority. Returns `None` if there is no such voter, or
+/// if the queried node cannot report the priorities.
 async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
     let members = client.diagnose().await.ok()?.members;
     let voters = members.iter().filter(|member| member.is_healthy && member.role != Role::Learner);
     let priorities = voters.filter_map(|voter| Some((voter.leader_priority?, voter.node_id)));
-    // Return `None` if the leader reports no priority. It then runs an older version, which does not give up leadership because
-    // of priorities.
+    // Return `None` if the leader reports no priority. It then runs an older version, which does not give up
+    // leadership because of priorities.
     let (own, _) = priorities.clone().find(|(_, node_id)| *node_id == leader)?;
     priorities.filter(|(priority, _)| *priority > own).max().map(|(_, node_id)| node_id)
 }
@@ -240,15 +243,15 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     terminal.table(&header, status.members.iter().map(row))
 }
 
-/// Returns the address at which clients can reach a member. If the member listens on a wildcard such as `0.0.0.0`, to which no
-/// client can connect, one of its machine's IP addresses is used instead.
+/// Returns the address at which clients can reach a member. If the member listens on a wildcard such as
+/// `0.0.0.0`, to which no client can connect, one of its machine's IP addresses is used instead.
 fn client_address(member: &Member) -> Option<String> {
     let listens = member.http_addr?;
     if !listens.ip().is_unspecified() {
         return Some(listens.to_string());
     }
-    // Consider only the member's addresses on which its HTTP listener accepts connections. A socket on `[::]` accepts IPv4 too,
-    // but one on `0.0.0.0` does not accept IPv6.
+    // Consider only the member's addresses on which its HTTP listener accepts connections. A socket on `[::]`
+    // accepts IPv4 too, but one on `0.0.0.0` does not accept IPv6.
     let served = member.addresses.iter().map(SocketAddr::ip).filter(|ip| ip.is_ipv4() || listens.is_ipv6());
     Some(match served.min_by_key(IpAddr::is_loopback) {
         Some(ip) => SocketAddr::new(ip, listens.port()).to_string(),
@@ -268,8 +271,9 @@ fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) ->
     terminal.line(&format!("learners: {}", ids(&changed.learners)))
 }
 
-/// Refuses `aspen init` if the node at `address` belongs to no cluster, although a cluster has answered at that address before.
-/// The node has most likely lost its data directory, and `init` would bootstrap a second cluster.
+/// Refuses `aspen init` if the node at `address` belongs to no cluster, although a cluster has answered at
+/// that address before. The node has most likely lost its data directory, and `init` would bootstrap a second
+/// cluster.
 pub(super) async fn refuse_second_cluster(client: &KvClient, address: &Address) -> Result<(), CliError> {
     let Some(known) = client.cluster_id() else { return Ok(()) };
     match client.status().await? {
@@ -289,8 +293,8 @@ pub(super) async fn init(
 ) -> Result<Exit, CliError> {
     let status = client.init().await?;
     if let (Some(known), Some(cluster_id)) = (known, status.cluster_id) {
-        // Remember the new cluster's ID for this address, in place of any earlier ID. Ignore an error: saving the ID fails if
-        // the home directory is not writable, which is harmless.
+        // Remember the new cluster's ID for this address, in place of any earlier ID. Ignore an error: saving
+        // the ID fails if the home directory is not writable, which is harmless.
         known.note(address, cluster_id).ok();
     }
     if terminal.is_json() {

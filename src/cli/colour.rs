@@ -1,5 +1,5 @@
-//! Colours for terminal output. Output to a pipe or a file, and JSON output, is never coloured. No information is conveyed by
-//! colour alone.
+//! Colours for terminal output. Output to a pipe or a file, and JSON output, is never coloured. No
+//! information is conveyed by colour alone.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -25,7 +25,8 @@ pub struct Colours {
 impl Colours {
     pub(super) const OF_JSON: Self = Self { stdout: false, stderr: false, is_json: true };
 
-    /// Enables colours for each output stream of this process that is a terminal, unless `NO_COLOR` or `TERM` disables them.
+    /// Enables colours for each output stream of this process that is a terminal, unless `NO_COLOR` or `TERM`
+    /// disables them.
     pub fn detect() -> Self {
         let wanted = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
             && env::var_os("TERM").is_some_and(|term| term != "dumb");
@@ -43,8 +44,8 @@ impl Colours {
         paint(if self.stderr { style } else { Style::new() }, text)
     }
 
-    /// Colours the roles and states in a table row. `line` is the row after padding, so the colour codes cannot disturb the
-    /// alignment of the columns.
+    /// Colours the roles and states in a table row. `line` is the row after padding, so the colour codes
+    /// cannot disturb the alignment of the columns.
     pub(super) fn row(self, header: &[&str], cells: &[String], mut line: &str) -> String {
         let mut painted = String::new();
         for (column, cell) in header.iter().zip(cells) {
@@ -60,8 +61,8 @@ impl Colours {
     }
 }
 
-/// Chooses the colour for the name of a role, a node state or a disk state, such as `leader` or `slow`. Returns the colour and
-/// the unchanged name.
+/// Chooses the colour for the name of a role, a node state or a disk state, such as `leader` or `slow`.
+/// Returns the colour and the unchanged name.
 pub(super) fn state(state: &str) -> (Style, &str) {
     let style = match state {
         "follower" | "-" => Style::new(),

@@ -1,8 +1,9 @@
 //! `aspen connect`: opens a port on this machine that tunnels to the cluster's client API.
 //!
-//! The command is given a ticket, which grants the client access and lists some cluster members. For each ticket, the command
-//! keeps a directory with the client's secret key and the last known members. So the same command line still works after the
-//! ticket has expired, and after all members listed in it have been replaced.
+//! The command is given a ticket, which grants the client access and lists some cluster members. For each
+//! ticket, the command keeps a directory with the client's secret key and the last known members. So the same
+//! command line still works after the ticket has expired, and after all members listed in it have been
+//! replaced.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
@@ -27,8 +28,8 @@ const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size limit for `--ticket-file`. It is far more than a ticket needs, to leave space for comments.
 const TICKET_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The name of the file that stores the last known cluster members. The file has the format of a `ClientTicket`, but contains no
-/// secret.
+/// The name of the file that stores the last known cluster members. The file has the format of a
+/// `ClientTicket`, but contains no secret.
 const MEMBERS_FILE: &str = "members";
 
 /// The name of the systemd credential that supplies the client's secret key if `--key-file` is not given.
@@ -99,8 +100,8 @@ fn read_ticket(args: &ConnectArgs) -> Result<ClientTicket, ConnectError> {
     Ok(text.parse()?)
 }
 
-/// Creates the directory in which `aspen connect` keeps the client's secret key and the last known cluster members for `ticket`.
-/// Returns its path.
+/// Creates the directory in which `aspen connect` keeps the client's secret key and the last known cluster
+/// members for `ticket`. Returns its path.
 fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, ConnectError> {
     let name = match (&ticket.secret, &args.key_file) {
         (Some(secret), _) => TicketId::of(&secret.hash()).to_string(),
@@ -115,8 +116,8 @@ fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, Conne
     }
 }
 
-/// Reads or generates the client's secret key, and locks the key file. The lock keeps a second process from using the same key,
-/// because the two would close each other's connections.
+/// Reads or generates the client's secret key, and locks the key file. The lock keeps a second process from
+/// using the same key, because the two would close each other's connections.
 fn lock_key(args: &ConnectArgs, dir: &Path) -> Result<(Identity, File), ConnectError> {
     let credentials = credentials_dir().filter(|_| args.key_file.is_some());
     let identity = Identity::resolve(dir, args.key_file.as_deref(), credentials.as_deref())?;

@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //!
-//! A printed line of a value cannot be mistaken for a line that names a key, because it begins with a diff marker such as `+` or
-//! `-` and its text is escaped. The text is escaped even if the output is a pipe, because piped output often ends up in a log.
+//! A printed line of a value cannot be mistaken for a line that names a key, because it begins with a diff
+//! marker such as `+` or `-` and its text is escaped. The text is escaped even if the output is a pipe,
+//! because piped output often ends up in a log.
 
 use std::time::{Duration, Instant};
 
@@ -18,8 +19,8 @@ use crate::output::Terminal;
 /// Unchanged lines that are shown on each side of a change, as by `diff -u`.
 const CONTEXT_COUNT: usize = 3;
 
-/// Time limit for finding the shortest diff. After it, the remaining old lines are shown as removed and the remaining new lines
-/// as added. That diff is still correct, only longer.
+/// Time limit for finding the shortest diff. After it, the remaining old lines are shown as removed and the
+/// remaining new lines as added. That diff is still correct, only longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the difference between two values. `None` means that the key does not exist on that side.
@@ -56,8 +57,8 @@ fn rows(old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<(Style, String)> {
     rows
 }
 
-/// Splits a value into lines. A binary value is one line. Text that ends with a line feed gets an empty last line, so
-/// that the line feed shows in the difference.
+/// Splits a value into lines. A binary value is one line. Text that ends with a line feed gets an empty last
+/// line, so that the line feed shows in the difference.
 fn lines(value: &[u8]) -> Vec<&[u8]> {
     if str::from_utf8(value).is_ok() { value.split(|byte| *byte == b'\n').collect() } else { vec![value] }
 }

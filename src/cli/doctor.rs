@@ -1,5 +1,5 @@
-//! `aspen doctor`: asks a node to diagnose the cluster, and prints the result, such as whether the cluster survives the loss of
-//! any one member.
+//! `aspen doctor`: asks a node to diagnose the cluster, and prints the result, such as whether the cluster
+//! survives the loss of any one member.
 
 use aspen_client::KvClient;
 use aspen_client::printable;
@@ -72,8 +72,8 @@ fn loss_row(loss: &Loss) -> Vec<String> {
 }
 
 fn member_row(diagnosis: &Diagnosis, member: &MemberCheck) -> Vec<String> {
-    // While the cluster is unavailable, show the reported leader as a follower. The report may be outdated, because a node keeps
-    // naming its previous leader until a new one is elected.
+    // While the cluster is unavailable, show the reported leader as a follower. The report may be outdated,
+    // because a node keeps naming its previous leader until a new one is elected.
     let role = match member.role {
         Role::Leader if !diagnosis.is_available => Role::Follower,
         role => listed_role(role),

@@ -26,8 +26,8 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// Adapts the advice in an error of `aspen du` or `aspen top` to the command line. For example, after `permission_denied` it
-/// suggests a prefix that the user may read.
+/// Adapts the advice in an error of `aspen du` or `aspen top` to the command line. For example, after
+/// `permission_denied` it suggests a prefix that the user may read.
 pub(crate) fn explain(mut failure: ClientError) -> ClientError {
     if let ClientError::Refused { error, .. } = &mut failure
         && error.code == "permission_denied"

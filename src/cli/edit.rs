@@ -23,7 +23,8 @@ use crate::kv::{bytes, read_input};
 use crate::output::{Terminal, readable};
 use crate::password::SHELL_VARIABLE;
 
-/// The file that the editor opens gets the key's file extension, such as `properties`, if that extension has at most this many bytes.
+/// The file that the editor opens gets the key's file extension, such as `properties`, if that extension has
+/// at most this many bytes.
 const EXTENSION_BYTES: usize = 16;
 
 pub(super) async fn run(
@@ -55,15 +56,15 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// Writes the key's value to a file for the editor, and returns the file's directory and path. The directory is new and only the
-/// user can access it, so the editor's swap and backup files stay private too.
+/// Writes the key's value to a file for the editor, and returns the file's directory and path. The directory
+/// is new and only the user can access it, so the editor's swap and backup files stay private too.
 fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
     let dir = tempfile::Builder::new()
         .prefix("aspen-edit-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;
-    // If the key ends in a file extension such as `.json`, give the file the same one, because editors choose their syntax
-    // highlighting by it.
+    // If the key ends in a file extension such as `.json`, give the file the same one, because editors choose
+    // their syntax highlighting by it.
     let key = PathBuf::from(readable(&old.key));
     let extension = key.extension().filter(|extension| extension.len() <= EXTENSION_BYTES);
     let path = dir.path().join("value").with_extension(extension.unwrap_or_default());
@@ -71,7 +72,8 @@ fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
     Ok((dir, path))
 }
 
-/// Runs the editor, and stores the result. Returns the revision of the write, or `None` if the text is unchanged.
+/// Runs the editor, and stores the result. Returns the revision of the write, or `None` if the text is
+/// unchanged.
 async fn edit(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -100,9 +102,11 @@ async fn edit(
 async fn run_editor(path: &Path) -> Result<(), CliError> {
     let mut named = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| env::var(name).ok());
     let editor = named.find(|editor| !editor.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
-    // Catch SIGINT and SIGQUIT while the editor runs. Ctrl-C and `Ctrl-\` are meant for the editor, and must not end this process.
+    // Catch SIGINT and SIGQUIT while the editor runs. Ctrl-C and `Ctrl-\` are meant for the editor, and must
+    // not end this process.
     let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
-    // Run the editor through a shell. As in git, `VISUAL` or `EDITOR` may hold a command with arguments, such as `code --wait`.
+    // Run the editor through a shell. As in git, `VISUAL` or `EDITOR` may hold a command with arguments, such
+    // as `code --wait`.
     let script = format!("trap : INT QUIT; {editor} \"$1\"");
     let status = Command::new("/bin/sh")
         .args(["-c", &script, "sh"])
@@ -123,8 +127,9 @@ fn read_draft(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> Resul
     Ok(without_additions(&old.value, &saved).to_vec())
 }
 
-/// Removes from the `saved` text what editors add by themselves: a byte order mark and a final newline, unless the `old` value
-/// had them too. The final newline is also kept if `old` is empty and the text has several lines.
+/// Removes from the `saved` text what editors add by themselves: a byte order mark and a final newline,
+/// unless the `old` value had them too. The final newline is also kept if `old` is empty and the text has
+/// several lines.
 fn without_additions<'a>(old: &[u8], saved: &'a [u8]) -> &'a [u8] {
     let byte_order_mark = "\u{feff}".as_bytes();
     let text =

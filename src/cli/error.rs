@@ -87,8 +87,8 @@ pub(super) enum CliError {
     AmbiguousName { wanted: String, members: String },
     #[error("a backup is binary, and standard output is a terminal")]
     BackupToTerminal,
-    /// A backup could not be written to the standard output. This includes a pipe that its reader has closed. Other commands
-    /// ignore a closed pipe, but here it leaves the backup incomplete.
+    /// A backup could not be written to the standard output. This includes a pipe that its reader has closed.
+    /// Other commands ignore a closed pipe, but here it leaves the backup incomplete.
     #[error("the backup is incomplete, because standard output cannot be written: {0}")]
     BackupCutOff(io::Error),
     #[error(

@@ -1,8 +1,8 @@
 //! Hints for users who type the commands and flags of `etcdctl`.
 //!
-//! When `aspen` rejects a command line, this module parses the line again in `etcdctl`'s syntax. The hint explains how the two
-//! programs differ, and suggests the equivalent `aspen` command with the user's own arguments. If there is no equivalent, the
-//! hint suggests an `etcdctl` command for the same cluster.
+//! When `aspen` rejects a command line, this module parses the line again in `etcdctl`'s syntax. The hint
+//! explains how the two programs differ, and suggests the equivalent `aspen` command with the user's own
+//! arguments. If there is no equivalent, the hint suggests an `etcdctl` command for the same cluster.
 //!
 //! # Invariants
 //!
@@ -25,12 +25,12 @@ use self::translate::{Equivalent, caution, translate};
 use super::args::Cli;
 use super::hints::Words;
 
-/// Builds the hint for a command line that `aspen` rejected. Returns `None` unless the line uses a command or flag in
-/// `etcdctl`'s syntax.
+/// Builds the hint for a command line that `aspen` rejected. Returns `None` unless the line uses a command or
+/// flag in `etcdctl`'s syntax.
 pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     let (connection, rest) = Connection::split_off(arguments);
-    // Give no hint for `restore`, `undo` or `history` with `--key`. There, the flag selects keys, and is not etcdctl's TLS
-    // key. A suggested command that lost the flag would change other keys too.
+    // Give no hint for `restore`, `undo` or `history` with `--key`. There, the flag selects keys, and is not
+    // etcdctl's TLS key. A suggested command that lost the flag would change other keys too.
     let has_key = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--key"));
     if has_key
         && rest
@@ -54,8 +54,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         Equivalent::Aspen(words) if !connection.needs_etcdctl() => connection.aspen(&words),
         _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
     };
-    // Drop the suggested command if any part of it looks like a password. That part would be masked when the hint is printed, so
-    // the pasted command would do something else.
+    // Drop the suggested command if any part of it looks like a password. That part would be masked when the
+    // hint is printed, so the pasted command would do something else.
     let command = command.filter(|command| {
         printable::without_passwords(&printable::without_passwords_of_arguments(command)) == *command
     });
@@ -63,8 +63,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         lines.push("If the file holds a client's token, replace root with the client's name.".to_owned());
     }
     lines.extend(command.map(|command| match command.contains(PLACEHOLDER) {
-        // The command contains a placeholder, so it is printed as a shell comment. Run with the placeholder in it, it could
-        // delete or overwrite the wrong keys.
+        // The command contains a placeholder, so it is printed as a shell comment. Run with the placeholder
+        // in it, it could delete or overwrite the wrong keys.
         true => {
             format!("Put your own text in place of {PLACEHOLDER}, and remove the #.\nTry:\n  # {command}")
         }
@@ -73,8 +73,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     Some(lines.join("\n"))
 }
 
-/// Whether `aspen`'s parser rejects `command` for any reason other than an invalid argument value. An invalid value needs no
-/// hint about `etcdctl`'s syntax, because clap's error explains it best.
+/// Whether `aspen`'s parser rejects `command` for any reason other than an invalid argument value. An invalid
+/// value needs no hint about `etcdctl`'s syntax, because clap's error explains it best.
 fn has_other_syntax(command: &Words) -> bool {
     command.parse::<Cli>().is_err_and(|error| error.kind() != ErrorKind::ValueValidation)
 }

@@ -1,6 +1,7 @@
 //! Lays out the help: it groups the commands, and wraps the text for a terminal.
 //!
-//! clap has no groups of commands. Its own wrapping would break the examples, and leave the paragraphs ragged.
+//! clap has no groups of commands. Its own wrapping would break the examples, and leave the paragraphs
+//! ragged.
 
 /// The width of a terminal that has not been resized.
 const WIDTH_COLUMNS: usize = 80;

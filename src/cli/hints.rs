@@ -1,5 +1,5 @@
-//! Builds the commands that messages suggest to the user, so that they work when pasted. They are quoted for the shell, and
-//! repeat the user's connection flags, such as `--addr`, if those apply.
+//! Builds the commands that messages suggest to the user, so that they work when pasted. They are quoted for
+//! the shell, and repeat the user's connection flags, such as `--addr`, if those apply.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -13,8 +13,8 @@ use clap::error::ErrorKind;
 
 use super::args::{Cli, Globals};
 
-/// Commands that are suggested without the user's connection flags, such as `--addr`. Each is meant for another node or another
-/// user, or contacts no node.
+/// Commands that are suggested without the user's connection flags, such as `--addr`. Each is meant for
+/// another node or another user, or contacts no node.
 const FOR_ELSEWHERE: [&str; 7] = [
     "backup --check",
     "client add",
@@ -55,8 +55,8 @@ impl Words {
         if looks_like_flag(flag[1]) { self.then(&[flag.join(OsStr::new("="))]) } else { self.then(&flag) }
     }
 
-    /// Appends positional arguments, with `--` before them if any of them looks like a flag. The caller must therefore append no
-    /// flags afterwards.
+    /// Appends positional arguments, with `--` before them if any of them looks like a flag. The caller must
+    /// therefore append no flags afterwards.
     pub(super) fn operands(self, operands: &[impl AsRef<OsStr>]) -> Self {
         self.switch("--", operands.iter().any(|operand| looks_like_flag(operand.as_ref()))).then(operands)
     }
@@ -81,8 +81,8 @@ pub(super) fn looks_like_flag(word: &OsStr) -> bool {
     word.len() > 1 && word.as_bytes().starts_with(b"-")
 }
 
-/// The connection flags that the user passed, such as `--addr` and `--user`, with their values. Suggested commands repeat them
-/// to reach the same cluster.
+/// The connection flags that the user passed, such as `--addr` and `--user`, with their values. Suggested
+/// commands repeat them to reach the same cluster.
 pub(super) struct Reach(Vec<(&'static str, OsString)>);
 
 impl Reach {
@@ -101,8 +101,8 @@ impl Reach {
             ("--cert-key", globals.cert_key.clone().map(Into::into)),
         ];
         let given = flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)));
-        // Omit flags that name a systemd credential file. Such a file exists only while its unit runs, so a user who copies the
-        // command from the unit's journal could not use it.
+        // Omit flags that name a systemd credential file. Such a file exists only while its unit runs, so a
+        // user who copies the command from the unit's journal could not use it.
         Self(given.filter(|(_, value)| !value.as_bytes().starts_with(b"/run/credentials/")).collect())
     }
 
@@ -111,7 +111,8 @@ impl Reach {
         self.program_except(&[]).then(command.as_slice()).to_string()
     }
 
-    /// Adds the user's connection flags, such as `--addr`, to the `aspen` commands that `message` suggests in backticks.
+    /// Adds the user's connection flags, such as `--addr`, to the `aspen` commands that `message` suggests in
+    /// backticks.
     pub(super) fn complete(&self, message: &str) -> String {
         self.complete_except(message, &[])
     }
@@ -140,13 +141,14 @@ impl Reach {
             addresses.iter().filter(|list| list.contains(',')).flat_map(|list| list.split(',')).collect();
         let words: Vec<&str> = command.split(' ').collect();
         let words = match &words[..] {
-            // The user gave several addresses, but `init` takes only one. Show a placeholder, because only the user knows which
-            // node to initialize.
+            // The user gave several addresses, but `init` takes only one. Show a placeholder, because only
+            // the user knows which node to initialize.
             ["init", ..] if !several.is_empty() => [&["--addr", "NODE_ADDRESS"], &words[..]].concat(),
-            // The suggested command has the form `--addr ONE --cluster-id ID`, which makes `aspen` remember that cluster ID for
-            // one address. Drop that `--addr` so that the user's own address list is used, because the ID must be remembered for
-            // all of the cluster's addresses. If the user gave no `--addr`, none is needed: the suggested command reaches the
-            // local node, as the user's command did.
+            // The suggested command has the form `--addr ONE --cluster-id ID`, which makes `aspen` remember
+            // that cluster ID for one address. Drop that `--addr` so that the user's own address list is
+            // used, because the ID must be remembered for all of the cluster's addresses. If the user gave no
+            // `--addr`, none is needed: the suggested command reaches the local node, as the user's command
+            // did.
             ["--addr", one, rest @ ..]
                 if (several.contains(one) || addresses.is_none())
                     && rest.first() == Some(&"--cluster-id") =>
@@ -165,9 +167,11 @@ impl Reach {
     }
 }
 
-/// Whether the user's connection flags should be added to a suggested command. They are not added in these cases:
+/// Whether the user's connection flags should be added to a suggested command. They are not added in these
+/// cases:
 ///
-/// - `command` does not parse, for example because it is only a command's name without its required arguments.
+/// - `command` does not parse, for example because it is only a command's name without its required
+///   arguments.
 /// - It is `aspen ticket`, which is run on the new node, or is listed in `FOR_ELSEWHERE`.
 fn is_for_same_cluster(command: &str) -> bool {
     if command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {

@@ -90,8 +90,8 @@ async fn of_cluster(
     Ok(())
 }
 
-/// Reads the keys at `revision`, or else at the next one. A compaction keeps the changes of its own revision, but not
-/// the state before them.
+/// Reads the keys at `revision`, or else at the next one. A compaction keeps the changes of its own revision,
+/// but not the state before them.
 async fn read_start<'c>(
     client: &'c KvClient,
     range: &KeyRange,
@@ -136,8 +136,8 @@ async fn of_backup(
     selection: Selection,
 ) -> Result<(), CliError> {
     let HistoryArgs { from, since, rev, at, .. } = *listing.args;
-    // A single backup, unlike a chain of backups, cannot be read at a chosen time or revision. If the user gave a time or
-    // revision anyway, `stored.verified` returns an error.
+    // A single backup, unlike a chain of backups, cannot be read at a chosen time or revision. If the user
+    // gave a time or revision anyway, `stored.verified` returns an error.
     let source = stored.verified(listing.terminal, rev.or(from), at.or(since), &selection)?;
     history::of_backup(Rows::of_backup(&source, selection.clone())?, |event| listing.add(event)).await?;
     let start = listing.start_of_diff().map(|_| Rows::of_backup(&source, selection)).transpose()?;

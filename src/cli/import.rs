@@ -1,17 +1,19 @@
-//! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until the command is interrupted.
+//! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until the command
+//! is interrupted.
 //!
-//! The source etcd is read twice. The first pass checks that everything fits into the destination cluster. The second uploads
-//! the data as a restore, like that of a backup. A new cluster keeps the source's revision numbers.
+//! The source etcd is read twice. The first pass checks that everything fits into the destination cluster.
+//! The second uploads the data as a restore, like that of a backup. A new cluster keeps the source's revision
+//! numbers.
 //!
-//! If the destination does not support such a restore, or the user lacks the permission for it, the import falls back to
-//! ordinary writes ([`plain`]).
+//! If the destination does not support such a restore, or the user lacks the permission for it, the import
+//! falls back to ordinary writes ([`plain`]).
 //!
 //! # Invariants
 //!
 //! - With a restore, the destination gets all keys or none.
 //! - No key that a client has written in the destination is overwritten.
-//! - With a restore, memory use does not grow with the number of keys. The import holds only one page of keys or one batch of
-//!   changes, plus the source's leases, users and roles.
+//! - With a restore, memory use does not grow with the number of keys. The import holds only one page of keys
+//!   or one batch of changes, plus the source's leases, users and roles.
 
 mod check;
 mod follow;
@@ -102,8 +104,8 @@ pub(super) async fn import(
     Ok(Exit::Done)
 }
 
-/// Logs in to the source, and checks that the destination cluster is empty and is not the source itself. Returns whether the
-/// destination supports a restore that keeps the source's revisions.
+/// Logs in to the source, and checks that the destination cluster is empty and is not the source itself.
+/// Returns whether the destination supports a restore that keeps the source's revisions.
 async fn ensure_empty(client: &KvClient, source: &SourceStore<'_>) -> Result<Support, CliError> {
     let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
     if !client.read(first).await?.range.kvs.is_empty() {
@@ -117,8 +119,8 @@ async fn ensure_empty(client: &KvClient, source: &SourceStore<'_>) -> Result<Sup
     catalog::support(client).await
 }
 
-/// Copies the source's keys, leases, users and roles to the destination cluster as one atomic restore. Returns the `Follower`
-/// that can then mirror the source's later changes.
+/// Copies the source's keys, leases, users and roles to the destination cluster as one atomic restore.
+/// Returns the `Follower` that can then mirror the source's later changes.
 async fn restore<'c>(
     client: &'c KvClient,
     source: &'c SourceStore<'c>,
@@ -164,8 +166,8 @@ struct Staged {
 }
 
 async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Result<Staged, CliError> {
-    // The keys will be copied as of `revision`. Read it before listing the leases, so that a lease granted after the listing
-    // cannot have any of the copied keys attached.
+    // The keys will be copied as of `revision`. Read it before listing the leases, so that a lease granted
+    // after the listing cannot have any of the copied keys attached.
     let revision = source.revision().await?;
     let users = Users::read(source).await?;
     let listed = source.optional(source.lease_ids().await)?.unwrap_or_else(|error| {
@@ -186,8 +188,8 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
         for kv in page {
             let lease = kv.lease.cast_unsigned();
             if lease != 0 && !ttls_s.contains_key(&lease) {
-                // The key's lease is missing from the source's list of leases, probably because it ended after `revision`. Look
-                // up its time to live, and use the minimum if the lease has ended.
+                // The key's lease is missing from the source's list of leases, probably because it ended
+                // after `revision`. Look up its time to live, and use the minimum if the lease has ended.
                 ttls_s.insert(lease, source.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
             let row = BackupRow {
@@ -212,8 +214,8 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
     Ok(Staged { revision, keys, ttls_s, users, commit })
 }
 
-/// Copies all keys with ordinary writes instead of a restore, so their revisions are not kept. Returns the `Follower` that can
-/// then mirror the source's later changes.
+/// Copies all keys with ordinary writes instead of a restore, so their revisions are not kept. Returns the
+/// `Follower` that can then mirror the source's later changes.
 async fn copy_plainly<'c>(
     client: &'c KvClient,
     source: &'c SourceStore<'c>,

@@ -1,7 +1,7 @@
 //! A job: a command that `aspen lock` or `aspen watch` runs, together with the processes that it starts.
 //!
-//! The job's processes are found in `/proc`, by their parents or by an environment variable that they inherit. They are not put
-//! into a separate process group, because they would then lose the terminal.
+//! The job's processes are found in `/proc`, by their parents or by an environment variable that they
+//! inherit. They are not put into a separate process group, because they would then lose the terminal.
 
 mod witness;
 
@@ -20,48 +20,50 @@ use crate::error::CliError;
 use crate::password::SHELL_VARIABLE;
 use crate::signals::Caught;
 
-/// How long a job's processes get to exit on their own, before they are sent a stronger signal (SIGTERM or SIGKILL).
+/// How long a job's processes get to exit on their own, before they are sent a stronger signal (SIGTERM or
+/// SIGKILL).
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two checks whether signalled processes have exited.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many times `force` searches for the job's processes and signals them. One round is not enough, because a process can
-/// start a child between being found and being signalled.
+/// How many times `force` searches for the job's processes and signals them. One round is not enough, because
+/// a process can start a child between being found and being signalled.
 const ROUNDS_MAX_COUNT: usize = 10;
 
-/// Longest expected delay, on a busy machine, between the sending of a signal and its handling in this process.
+/// Longest expected delay, on a busy machine, between the sending of a signal and its handling in this
+/// process.
 const CATCH_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// Length of a clock tick in milliseconds, on all architectures that Aspen supports. `/proc` reports a process's start time in
-/// these ticks.
+/// Length of a clock tick in milliseconds, on all architectures that Aspen supports. `/proc` reports a
+/// process's start time in these ticks.
 const TICK_MS: u64 = 10;
 
-/// The error for a process of the job that cannot be signalled, because it runs as another user, as under `sudo`. It holds the
-/// process ID.
+/// The error for a process of the job that cannot be signalled, because it runs as another user, as under
+/// `sudo`. It holds the process ID.
 #[derive(Debug, thiserror::Error)]
 #[error("its process {0} still runs, and this user has no permission to signal it")]
 pub(super) struct Denied(i32);
 
 pub(super) struct Job {
     child: Child,
-    /// An idle shell that detects whether a signal was sent to the job too, and not only to this process. If a signal kills the
-    /// shell, the job got it too. The shell is started after the job's command, so that no signal can kill the shell before the
-    /// command exists.
+    /// An idle shell that detects whether a signal was sent to the job too, and not only to this process. If
+    /// a signal kills the shell, the job got it too. The shell is started after the job's command, so that no
+    /// signal can kill the shell before the command exists.
     witness: Witness,
     /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
     marker: String,
-    /// The job's processes that were found in `/proc` when the job was signalled. `wait` waits for them. The list also lets
-    /// later searches recognize these processes after their parents have exited.
+    /// The job's processes that were found in `/proc` when the job was signalled. `wait` waits for them. The
+    /// list also lets later searches recognize these processes after their parents have exited.
     found: Vec<Process>,
     has_got_sigterm: bool,
     command_ended_at: Option<Instant>,
 }
 
 impl Job {
-    /// Starts `command` as a job. The command gets SIGTERM if this process dies. `marker` names an environment variable that is
-    /// set to a value unique to this job. The job's processes inherit it, so they can be found even after their parents have
-    /// exited.
+    /// Starts `command` as a job. The command gets SIGTERM if this process dies. `marker` names an
+    /// environment variable that is set to a value unique to this job. The job's processes inherit it, so
+    /// they can be found even after their parents have exited.
     pub(super) fn start(mut command: Command, marker: &str) -> Result<Self, CliError> {
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
         let child = spawn(command.env(marker, &job))
@@ -76,9 +78,9 @@ impl Job {
         })
     }
 
-    /// Waits for the command to exit, and returns its status. If the job was signalled, also waits for the descendants that were
-    /// running at that time. Does not wait for other descendants, which are assumed to be daemons that the command started on
-    /// purpose. This is cancel-safe.
+    /// Waits for the command to exit, and returns its status. If the job was signalled, also waits for the
+    /// descendants that were running at that time. Does not wait for other descendants, which are assumed to
+    /// be daemons that the command started on purpose. This is cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         if status.signal().is_some() && self.command_ended_at.is_none() {
@@ -86,8 +88,8 @@ impl Job {
         }
         let ended_at = *self.command_ended_at.get_or_insert_with(Instant::now);
         while self.found.iter().any(Process::is_running) {
-            // Send SIGTERM to processes that still run some time after the command has ended. For example, the background steps
-            // of a shell script ignore SIGINT, and so survive it.
+            // Send SIGTERM to processes that still run some time after the command has ended. For example,
+            // the background steps of a shell script ignore SIGINT, and so survive it.
             if !self.has_got_sigterm && ended_at.elapsed() >= STOP_TIMEOUT {
                 self.signal(Signal::TERM).ok();
             }
@@ -96,32 +98,34 @@ impl Job {
         Ok(status)
     }
 
-    /// Forwards the signal `caught` to the job, except to processes that already got it directly from its sender. A second
-    /// delivery would interrupt the cleanup that the first one started.
+    /// Forwards the signal `caught` to the job, except to processes that already got it directly from its
+    /// sender. A second delivery would interrupt the cleanup that the first one started.
     pub(super) async fn forward(&mut self, caught: Caught) -> Result<(), Denied> {
         let signal = caught.signal;
         if [Signal::USR1, Signal::USR2].contains(&signal) {
-            // SIGUSR1 and SIGUSR2 go only to the command itself, which alone knows what they mean. They would kill most of its
-            // descendants.
+            // SIGUSR1 and SIGUSR2 go only to the command itself, which alone knows what they mean. They would
+            // kill most of its descendants.
             return self.child.id().map_or(Ok(()), |id| kill(id.cast_signed(), signal));
         }
         let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the boot is in the past");
         let cleanup_until = Instant::now() + STOP_TIMEOUT;
-        // Find the job's processes now. The signal may kill the command, and its descendants are hard to find after that.
+        // Find the job's processes now. The signal may kill the command, and its descendants are hard to find
+        // after that.
         self.find_processes(|_| {});
         if !(self.witness.has_got_signal().await || caught.is_from_keyboard) {
             return self.signal(signal);
         }
         self.has_got_sigterm |= signal == Signal::TERM;
-        // The signal's sender also signalled the job, but perhaps only the job's processes that share this process's group. The
-        // loop below signals those in other process groups. For example, `timeout` moves itself to a group of its own.
+        // The signal's sender also signalled the job, but perhaps only the job's processes that share this
+        // process's group. The loop below signals those in other process groups. For example, `timeout` moves
+        // itself to a group of its own.
         let own_group = Process::read(std::process::id().cast_signed()).map(|own| own.group);
         self.found.sort_by_key(|process| process.start_time);
         for process in self.found.clone() {
             let has_missed_it = Some(process.group) != own_group;
             let is_new = Duration::from_millis(process.start_time * TICK_MS) + CATCH_DELAY_MAX > uptime;
-            // A descendant that started at about the time of the signal may be a cleanup command that the job started in
-            // response. Give it time to finish before it is signalled.
+            // A descendant that started at about the time of the signal may be a cleanup command that the job
+            // started in response. Give it time to finish before it is signalled.
             if has_missed_it && is_new && self.child.id() != Some(process.id.cast_unsigned()) {
                 timeout_at(cleanup_until, self.wait()).await.ok();
             }
@@ -146,11 +150,12 @@ impl Job {
         sent
     }
 
-    /// Sends `signal` (SIGKILL, SIGSTOP or SIGCONT) to all of the job's processes. It does so repeatedly, to reach processes
-    /// that are started in the meantime.
+    /// Sends `signal` (SIGKILL, SIGSTOP or SIGCONT) to all of the job's processes. It does so repeatedly, to
+    /// reach processes that are started in the meantime.
     pub(super) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
-        // Sending a signal adds all of the job's processes to `found`, including daemons that it started on purpose. Restore the
-        // list afterwards, so that `wait` does not wait for those daemons after the job was suspended and resumed.
+        // Sending a signal adds all of the job's processes to `found`, including daemons that it started on
+        // purpose. Restore the list afterwards, so that `wait` does not wait for those daemons after the job
+        // was suspended and resumed.
         let awaited = self.found.clone();
         let sent = (1..ROUNDS_MAX_COUNT).fold(self.signal(signal), |_, _| self.signal(signal));
         self.found = awaited;
@@ -168,8 +173,8 @@ impl Job {
         }
         self.take_trees(&mut others, &mut visit, |process| Some(process.id) == command);
         self.take_trees(&mut others, &mut visit, |process| known.iter().any(|known| known.is(process)));
-        // Search last for processes whose environment has the job's `marker` variable, because reading the environment of a
-        // stuck process can block.
+        // Search last for processes whose environment has the job's `marker` variable, because reading the
+        // environment of a stuck process can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
         let marker = self.marker.clone();
         self.take_trees(&mut others, &mut visit, |process| {
@@ -177,8 +182,8 @@ impl Job {
         });
     }
 
-    /// Moves the processes that match `is_chosen`, and all their descendants, from `others` to `self.found`. Calls `visit` with
-    /// the ID of each.
+    /// Moves the processes that match `is_chosen`, and all their descendants, from `others` to `self.found`.
+    /// Calls `visit` with the ID of each.
     fn take_trees(
         &mut self,
         others: &mut Vec<Process>,
@@ -193,12 +198,12 @@ impl Job {
         }
     }
 
-    /// Ends the job by the deadline `at`. Sends SIGTERM to its processes unless they already got it, waits for them until `at`,
-    /// and then sends SIGKILL to any that remain.
+    /// Ends the job by the deadline `at`. Sends SIGTERM to its processes unless they already got it, waits
+    /// for them until `at`, and then sends SIGKILL to any that remain.
     pub(super) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
         if !self.has_got_sigterm {
-            // Ignore a failure here. A process that cannot be signalled may still exit by itself, or get the signal from `sudo`,
-            // which forwards it.
+            // Ignore a failure here. A process that cannot be signalled may still exit by itself, or get the
+            // signal from `sudo`, which forwards it.
             self.signal(Signal::TERM).ok();
         }
         timeout_at(at, self.wait()).await.ok();
@@ -208,8 +213,8 @@ impl Job {
 
 /// Starts a process that gets SIGTERM if this process dies.
 ///
-/// Setting a `pre_exec` closure also keeps the standard library from using `posix_spawn`. With `posix_spawn`, Ctrl-Z could
-/// suspend the child before its `exec`, which would block this process.
+/// Setting a `pre_exec` closure also keeps the standard library from using `posix_spawn`. With `posix_spawn`,
+/// Ctrl-Z could suspend the child before its `exec`, which would block this process.
 pub(super) fn spawn(command: &mut Command) -> io::Result<Child> {
     // SAFETY: The closure makes one system call. It neither allocates nor takes a lock.
     #[expect(unsafe_code, reason = "only the child itself can ask for this signal")]
@@ -232,7 +237,8 @@ struct Process {
     id: i32,
     parent: i32,
     group: i32,
-    /// When the process started, in clock ticks since boot. It distinguishes this process from a later one with the same ID.
+    /// When the process started, in clock ticks since boot. It distinguishes this process from a later one
+    /// with the same ID.
     start_time: u64,
 }
 
@@ -242,8 +248,8 @@ impl Process {
         entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?))
     }
 
-    /// Reads the state, parent, group and start time of process `id` from `/proc` (fields 3 to 5 and 22 in `proc_pid_stat(5)`).
-    /// Returns `None` if the process does not exist or is a zombie.
+    /// Reads the state, parent, group and start time of process `id` from `/proc` (fields 3 to 5 and 22 in
+    /// `proc_pid_stat(5)`). Returns `None` if the process does not exist or is a zombie.
     fn read(id: i32) -> Option<Self> {
         let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
         let after_name = stat.rsplit(|byte| *byte == b')').next()?;

@@ -49,9 +49,9 @@ pub(super) async fn put(
         Ok(_) => Err(CliError::KeyExists { key: readable(&key) }),
         Err(error) => Err(explain_id(error, args.lease.unwrap_or(0)).into()),
     };
-    // If the put failed, revoke the lease that was granted for `--ttl`, but only if the put was definitely refused. If its
-    // outcome is unknown, the put may have succeeded, and revoking would delete the key. If the cluster is unavailable, revoking
-    // would only wait for it.
+    // If the put failed, revoke the lease that was granted for `--ttl`, but only if the put was definitely
+    // refused. If its outcome is unknown, the put may have succeeded, and revoking would delete the key. If
+    // the cluster is unavailable, revoking would only wait for it.
     let is_refused = |error: &CliError| !matches!(error.exit(), Exit::OutcomeUnknown | Exit::Unavailable);
     if granted.is_some() && result.as_ref().is_err_and(is_refused) {
         client.revoke_lease(lease).await.ok();
@@ -93,7 +93,8 @@ pub(super) async fn del(
     Ok(Exit::Done)
 }
 
-/// Implements `aspen del --dry-run`: lists and counts the keys in `range`, all read at one revision, and deletes nothing.
+/// Implements `aspen del --dry-run`: lists and counts the keys in `range`, all read at one revision, and
+/// deletes nothing.
 async fn preview_del(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -125,7 +126,8 @@ pub(super) async fn txn(
 ) -> Result<Exit, CliError> {
     let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
     let form: TxnForm = aspen_client::text::from_json(&text).map_err(|error| {
-        // Input that is not JSON and begins with a word is probably in the text format of `etcdctl txn`, and gets its own error.
+        // Input that is not JSON and begins with a word is probably in the text format of `etcdctl txn`, and
+        // gets its own error.
         match text.trim_ascii_start().first() {
             Some(b'a'..=b'z') if error.is_syntax() => CliError::TxnAsText(error),
             _ => CliError::Txn(error),
@@ -143,8 +145,8 @@ pub(super) async fn txn(
     Ok(if reply.succeeded() { Exit::Done } else { Exit::NotFound })
 }
 
-/// The JSON output of `aspen txn`. It is a [`WriteReplyForm`] in which each leased key of a range result also shows its lease ID
-/// in hexadecimal.
+/// The JSON output of `aspen txn`. It is a [`WriteReplyForm`] in which each leased key of a range result also
+/// shows its lease ID in hexadecimal.
 #[derive(Serialize)]
 struct TxnOutput {
     revision: u64,
@@ -193,7 +195,8 @@ fn print_results(terminal: &mut Terminal<'_>, reply: &Reply) -> Result<(), CliEr
                     terminal.line(&format!("   {}  {}", readable(&kv.key), cell(&kv.value)))?;
                 }
             }
-            // A nested transaction's result cannot occur here, because the JSON input cannot express a nested transaction.
+            // A nested transaction's result cannot occur here, because the JSON input cannot express a nested
+            // transaction.
             Some(Response::ResponseTxn(_)) | None => {}
         }
     }
@@ -213,7 +216,8 @@ pub(super) async fn compact(
     }
 
     let reply = match client.compact(Revision::from(signed(revision))).await {
-        // A node of release 0.1.1 returns an error if the history is already compacted that far. Treat that as a success.
+        // A node of release 0.1.1 returns an error if the history is already compacted that far. Treat that
+        // as a success.
         Err(ClientError::Refused { error, .. }) if error.code == "compacted" => {
             Reply { revision: signed(client.health().await?.revision), ..Reply::default() }
         }

@@ -73,7 +73,8 @@ async fn keep_alive(
     }
 }
 
-/// Explains a failed revocation. If a retry finds no lease, the attempt whose reply was lost has probably revoked it.
+/// Explains a failed revocation. If a retry finds no lease, the attempt whose reply was lost has probably
+/// revoked it.
 fn explain_revocation(error: ClientError, id: u64) -> CliError {
     if error.code() == "lease_not_found" && error.is_outcome_unknown() {
         return CliError::LeaseGone { id, source: Box::new(error.into()) };
@@ -81,8 +82,9 @@ fn explain_revocation(error: ClientError, id: u64) -> CliError {
     explain_id(error, id).into()
 }
 
-/// Adds advice to a `lease_not_found` error if the lease ID `id` was typed with decimal digits only. The user may have copied a
-/// decimal ID from JSON output, whereas arguments are read as hexadecimal. Other errors are returned unchanged.
+/// Adds advice to a `lease_not_found` error if the lease ID `id` was typed with decimal digits only. The user
+/// may have copied a decimal ID from JSON output, whereas arguments are read as hexadecimal. Other errors are
+/// returned unchanged.
 pub(super) fn explain_id(mut error: ClientError, id: u64) -> ClientError {
     if let ClientError::Refused { error, .. } = &mut error
         && error.code == "lease_not_found"

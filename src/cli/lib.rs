@@ -1,8 +1,8 @@
 //! The commands of the `aspen` binary, which make the client library available to people and scripts.
 //!
-//! Results go to the standard output, as text or, with `--json`, as JSON. Errors go to the standard error, and the exit code
-//! shows the kind of error. `aspen` remembers which cluster answers at each address ([`KnownClusters`]), so that it notices if
-//! another cluster answers there later.
+//! Results go to the standard output, as text or, with `--json`, as JSON. Errors go to the standard error,
+//! and the exit code shows the kind of error. `aspen` remembers which cluster answers at each address
+//! ([`KnownClusters`]), so that it notices if another cluster answers there later.
 
 mod access;
 mod args;
@@ -82,8 +82,8 @@ pub fn run(
     known: Option<KnownClusters>,
     terminal: Terminal<'_>,
 ) -> Pin<Box<dyn Future<Output = Exit> + '_>> {
-    // Return the future as a trait object, so that it is compiled once in this crate, and not again in each binary that calls
-    // this function.
+    // Return the future as a trait object, so that it is compiled once in this crate, and not again in each
+    // binary that calls this function.
     Box::pin(run_command(cli, known, terminal))
 }
 
@@ -97,18 +97,19 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
     if json {
         terminal.colours = Colours::OF_JSON;
     }
-    // With `--json`, an error must not be preceded by a second JSON document with these warnings. So they are held back, and
-    // printed to the standard error only if the command ends without an error.
+    // With `--json`, an error must not be preceded by a second JSON document with these warnings. So they are
+    // held back, and printed to the standard error only if the command ends without an error.
     let ignored_user = password::ignored_user_warning(&cli.globals).filter(|_| cli.command.logs_in());
     let warnings: Vec<_> = ignored_user.into_iter().chain(mistakes::find(&cli.command)).collect();
     if !json {
         warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
     }
-    // Remember which token file is used, to explain an error later. With `--user`, the file is ignored and its token is not sent.
+    // Remember which token file is used, to explain an error later. With `--user`, the file is ignored and
+    // its token is not sent.
     let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
-    // `known` holds the cluster ID that was last seen at each address. Ignore it if the command contacts no node, for example if
-    // it only reads a backup. After a cluster recovery, the addresses may have different stored IDs. Building the client then
-    // fails, which must not stop such a command.
+    // `known` holds the cluster ID that was last seen at each address. Ignore it if the command contacts no
+    // node, for example if it only reads a backup. After a cluster recovery, the addresses may have different
+    // stored IDs. Building the client then fails, which must not stop such a command.
     let known = known.filter(|_| cli.command.uses_addresses());
     let client = client_for(&mut cli, known.clone(), &mut terminal).await;
     let globals = cli.globals.clone();
@@ -165,8 +166,8 @@ async fn client_for(
     let warning = match client.log_in().await {
         Ok(Some(_)) => return Ok(client),
         Ok(None) => "warning: authentication is disabled, so the user's password and roles are not checked",
-        // The login can fail for lack of a quorum even if authentication is disabled, because a node needs a quorum to confirm
-        // that it is disabled. In that case, run `status` and `doctor` without logging in.
+        // The login can fail for lack of a quorum even if authentication is disabled, because a node needs a
+        // quorum to confirm that it is disabled. In that case, run `status` and `doctor` without logging in.
         Err(error) if is_diagnostic && matches!(error.code(), "no_quorum" | "timeout") => {
             globals.login = None;
             client = client_with(globals, None, known)?;
@@ -210,8 +211,8 @@ fn client_with(
     if let Some(login) = &globals.login {
         builder = builder.login(login.clone());
     }
-    // With `--timeout`, the client retries for that entire time, even if no node is reachable. Without it, the client fails
-    // early if it finds no node or no quorum.
+    // With `--timeout`, the client retries for that entire time, even if no node is reachable. Without it,
+    // the client fails early if it finds no node or no quorum.
     builder = match globals.timeout {
         Some(timeout) => builder.timeout(timeout),
         None if io::stderr().is_terminal() => builder.impatient(),
@@ -302,8 +303,8 @@ async fn dispatch(
             if args.iroh.is_empty() {
                 return bench::over_http(nodes, terminal, args).await;
             }
-            // Report the nodes' CPU time only if the user named the nodes with `--addr`. The default address may belong to a
-            // node that this benchmark does not load.
+            // Report the nodes' CPU time only if the user named the nodes with `--addr`. The default address
+            // may belong to a node that this benchmark does not load.
             let measured = (!globals.addr.is_empty()).then_some(nodes);
             Box::pin(bench::over_iroh(measured, terminal, args)).await
         }

@@ -1,7 +1,7 @@
 //! Reads the settings file of the node on this machine, to find the node's client port, its token and its CA.
 //!
-//! A file that cannot be used stops no command, because the command may not need it. If the command then fails, the
-//! error names that file ([`LocalNode::problem`]).
+//! A file that cannot be used stops no command, because the command may not need it. If the command then
+//! fails, the error names that file ([`LocalNode::problem`]).
 
 pub(crate) mod error;
 
@@ -18,12 +18,12 @@ use serde::Deserialize;
 
 use self::error::LocalNodeError;
 
-/// Path of the node's settings file when systemd runs the node as `aspen.service`. It is used unless `ASPEN_CONFIG` names
-/// another file.
+/// Path of the node's settings file when systemd runs the node as `aspen.service`. It is used unless
+/// `ASPEN_CONFIG` names another file.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
-/// The directory with the credentials of `aspen.service` while that unit runs. The path is the same wherever the
-/// original files are kept. Only root can read the credentials.
+/// The directory with the credentials of `aspen.service` while that unit runs. The path is the same wherever
+/// the original files are kept. Only root can read the credentials.
 const UNIT_CREDENTIALS: &str = "/run/credentials/aspen.service/";
 
 /// The start of the paths from which the packaged `aspen.service` loads its credentials.
@@ -62,7 +62,8 @@ impl LocalNode {
         Self::read(&path)
     }
 
-    /// Whether the local node is the one that systemd runs as `aspen.service`, judging by the path of its settings file.
+    /// Whether the local node is the one that systemd runs as `aspen.service`, judging by the path of its
+    /// settings file.
     pub fn is_of_unit() -> bool {
         Self::settings_file() == Path::new(SETTINGS_FILE)
     }
@@ -86,7 +87,8 @@ impl LocalNode {
         })
     }
 
-    /// Returns the reason why this user cannot verify the node's certificate with the node's own files, if there is one.
+    /// Returns the reason why this user cannot verify the node's certificate with the node's own files, if
+    /// there is one.
     pub fn problem(&self) -> Option<LocalNodeError> {
         if self.auto_tls {
             return self.secrets().err();
@@ -95,8 +97,8 @@ impl LocalNode {
         Some(LocalNodeError::Certificate { path })
     }
 
-    /// Returns the path of the node's certificate, if this user can read it. A relative path is ignored, because this
-    /// process may have another working directory than the node.
+    /// Returns the path of the node's certificate, if this user can read it. A relative path is ignored,
+    /// because this process may have another working directory than the node.
     pub fn certificate(&self) -> Option<PathBuf> {
         self.tls_cert
             .clone()
@@ -121,7 +123,8 @@ impl LocalNode {
         }
     }
 
-    /// Whether the node has `auto_tls`, and this process runs in a systemd unit that was given the cluster secret.
+    /// Whether the node has `auto_tls`, and this process runs in a systemd unit that was given the cluster
+    /// secret.
     pub fn shares_secret_with_this_unit(&self) -> bool {
         self.auto_tls && own_credentials().is_some_and(|start| has_secret(&start))
     }
@@ -130,7 +133,8 @@ impl LocalNode {
         self.auto_tls || self.tls_cert.is_some()
     }
 
-    /// Returns the address of the node's Unix socket if its TCP port requires a client certificate, and otherwise `None`.
+    /// Returns the address of the node's Unix socket if its TCP port requires a client certificate, and
+    /// otherwise `None`.
     pub fn socket_instead_of_port(&self) -> Option<Address> {
         let path = self.unix_socket.as_ref().filter(|path| self.client_ca.is_some() && path.is_absolute())?;
         format!("unix://{}", path.to_str()?).parse().ok()
@@ -146,8 +150,8 @@ impl LocalNode {
         if let Ok(addr) = address.authority().parse() {
             return is_own(addr);
         }
-        // `address` has a host name instead of an IP address. The name may resolve to another machine by the time the client
-        // connects, and only TLS would detect that. So accept a name only with TLS.
+        // `address` has a host name instead of an IP address. The name may resolve to another machine by the
+        // time the client connects, and only TLS would detect that. So accept a name only with TLS.
         let is_verified = self.has_tls() && address.has_tls();
         is_verified && address.authority().to_socket_addrs().is_ok_and(|mut all| all.all(is_own))
     }
@@ -161,23 +165,25 @@ impl LocalNode {
     pub fn address(&self) -> Address {
         let mut addr = self.http_addr();
         if addr.ip().is_unspecified() {
-            // The node listens on all interfaces, so connect to 127.0.0.1. This works for `[::]` too, which also serves IPv4,
-            // whereas many containers have no `::1`.
+            // The node listens on all interfaces, so connect to 127.0.0.1. This works for `[::]` too, which
+            // also serves IPv4, whereas many containers have no `::1`.
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let scheme = if self.has_tls() { "https" } else { "http" };
         format!("{scheme}://{addr}").parse().expect("a socket address with a port is valid")
     }
 
-    /// Returns the node's address for a client that verifies the host name in the TLS certificate. If the node has TLS, this is
-    /// its first advertised `https://` URL. Without TLS or such a URL, it is the address on which the node listens.
+    /// Returns the node's address for a client that verifies the host name in the TLS certificate. If the
+    /// node has TLS, this is its first advertised `https://` URL. Without TLS or such a URL, it is the
+    /// address on which the node listens.
     pub fn certified_address(&self) -> Address {
         let mut advertised = self.advertise_client_urls.iter().filter_map(|url| url.parse().ok());
         advertised.find(Address::has_tls).filter(|_| self.has_tls()).unwrap_or_else(|| self.address())
     }
 }
 
-/// Refuses a path of the settings that this process would resolve differently than the node, or that could block it.
+/// Refuses a path of the settings that this process would resolve differently than the node, or that could
+/// block it.
 fn usable(path: PathBuf) -> Result<PathBuf, LocalNodeError> {
     if path.is_absolute() && path.is_file() { Ok(path) } else { Err(LocalNodeError::Path { path }) }
 }
@@ -202,8 +208,9 @@ fn has_secret(start: &str) -> bool {
     Path::new(&format!("{start}{SECRET_CREDENTIAL}")).exists()
 }
 
-/// Whether `addr` is an address of this machine. The test connects a UDP socket to `addr`, which sends nothing, and looks at the
-/// source address that the kernel chose. That equals `addr` only if `addr` is local.
+/// Whether `addr` is an address of this machine. The test connects a UDP socket to `addr`, which sends
+/// nothing, and looks at the source address that the kernel chose. That equals `addr` only if `addr` is
+/// local.
 fn is_of_this_machine(addr: SocketAddr) -> bool {
     let any: IpAddr =
         if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -1,4 +1,5 @@
-//! `aspen lock` and `aspen elect`. Both wait in a queue for a named lock or leadership, which only one client can hold at a time.
+//! `aspen lock` and `aspen elect`. Both wait in a queue for a named lock or leadership, which only one client
+//! can hold at a time.
 
 use std::ffi::OsStr;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -22,26 +23,28 @@ use super::outage::Outage;
 use super::output::{Terminal, cell, readable};
 use super::signals::{Caught, Signals};
 
-/// The user's command is killed this long before the lock's lease can expire. The margin is needed because finding the command's
-/// processes takes a moment.
+/// The user's command is killed this long before the lock's lease can expire. The margin is needed because
+/// finding the command's processes takes a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
 
-/// If lease renewals keep failing, the user's command gets SIGTERM at most TTL/N before the lease can expire, where N is this
-/// number. The rest of the TTL is left for renewal attempts, which may have to wait for a leader election.
+/// If lease renewals keep failing, the user's command gets SIGTERM at most TTL/N before the lease can expire,
+/// where N is this number. The rest of the TTL is left for renewal attempts, which may have to wait for a
+/// leader election.
 const STOP_PART_OF_TTL: u32 = 4;
 
-/// Timeout for releasing a lock after a signal. It is long enough for the client to move on from an unresponsive member, and for
-/// the cluster to elect a leader.
+/// Timeout for releasing a lock after a signal. It is long enough for the client to move on from an
+/// unresponsive member, and for the cluster to elect a leader.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Delay between catching a suspend signal, such as Ctrl-Z, and stopping the job with SIGSTOP. A program such as an editor needs
-/// this time to restore the terminal, after which it sends the suspend signal again.
+/// Delay between catching a suspend signal, such as Ctrl-Z, and stopping the job with SIGSTOP. A program such
+/// as an editor needs this time to restore the terminal, after which it sends the suspend signal again.
 const SUSPEND_DELAY: Duration = Duration::from_millis(100);
 
 /// The advice if another client holds the lock.
 const HELD_ACTION: &str = "try again later, or with a longer --wait";
 
-/// The advice if a lock is blocked by an ordinary data key under the lock's name, and not by another client that holds the lock.
+/// The advice if a lock is blocked by an ordinary data key under the lock's name, and not by another client
+/// that holds the lock.
 const ORDINARY_KEY_ACTION: &str = "choose a name with no other keys under it: any older key blocks a lock";
 
 /// `aspen lock`: acquires the lock, runs the user's command while holding it, and then releases it.
@@ -56,8 +59,8 @@ pub(super) async fn lock(
     if let Err(error) = ended {
         terminal.note(&error.to_string());
     }
-    // After Ctrl-C, die by SIGINT instead of returning an exit code. A shell aborts its script only if the command has died by
-    // that signal, and would otherwise run the next command.
+    // After Ctrl-C, die by SIGINT instead of returning an exit code. A shell aborts its script only if the
+    // command has died by that signal, and would otherwise run the next command.
     Ok(ctrl_c.die()?)
 }
 
@@ -106,13 +109,13 @@ async fn run_locked(
             }
         };
         suspension.suspend();
-        // This process has just been resumed, and the user's shell has resumed the job too. If the suspension was so long that
-        // too little time is left to renew the lease, stop the job and fail. Do so even if the job has succeeded, because it may
-        // have run without the lock.
+        // This process has just been resumed, and the user's shell has resumed the job too. If the suspension
+        // was so long that too little time is left to renew the lease, stop the job and fail. Do so even if
+        // the job has succeeded, because it may have run without the lock.
         if Instant::now() + stop_timeout >= guard.ends_at() {
             if Instant::now() + KILL_MARGIN >= guard.ends_at() {
-                // Another client may hold the lock by now. Kill the job at once, so that its suspended processes do not wake up
-                // and run their SIGTERM handlers.
+                // Another client may hold the lock by now. Kill the job at once, so that its suspended
+                // processes do not wake up and run their SIGTERM handlers.
                 job.force(Signal::KILL).ok();
             }
             stop(&mut job, guard.ends_at(), terminal).await;
@@ -138,9 +141,9 @@ async fn stop(job: &mut Job, lease_ends_at: Instant, terminal: &mut Terminal<'_>
     });
 }
 
-/// Forwards caught signals to `job` until the job exits or is suspended. Returns `Break` with the exit code if it exited.
-/// Returns `Continue` if it was suspended, and the caller must then suspend this process too. The lease is renewed concurrently,
-/// so signal handling does not delay renewals.
+/// Forwards caught signals to `job` until the job exits or is suspended. Returns `Break` with the exit code
+/// if it exited. Returns `Continue` if it was suspended, and the caller must then suspend this process too.
+/// The lease is renewed concurrently, so signal handling does not delay renewals.
 async fn supervise(
     job: &mut Job,
     signals: &mut Signals,
@@ -149,8 +152,8 @@ async fn supervise(
     let mut suspension = None;
     loop {
         let caught = tokio::select! {
-            // Check for signals first. If a Ctrl-C has also ended the command, `job` must handle the signal before the job is
-            // reported as ended.
+            // Check for signals first. If a Ctrl-C has also ended the command, `job` must handle the signal
+            // before the job is reported as ended.
             biased;
             caught = signals.next_of_any_kind() => caught,
             status = job.wait() => return Ok(Break(status?.into())),
@@ -167,8 +170,8 @@ async fn supervise(
         } else if let Err(denied) = job.forward(caught).await {
             terminal.note(&format!("the lock is held until the command has ended: {denied}"));
         }
-        // Wait briefly for the job after each signal. Otherwise a steady stream of signals could keep this loop from noticing
-        // the job's exit, and keep the lease renewals from running.
+        // Wait briefly for the job after each signal. Otherwise a steady stream of signals could keep this
+        // loop from noticing the job's exit, and keep the lease renewals from running.
         if let Ok(status) = timeout(POLL_INTERVAL, job.wait()).await {
             return Ok(Break(status?.into()));
         }
@@ -184,9 +187,9 @@ struct Claim {
 }
 
 impl Claim {
-    /// Waits until this client holds the lock or leadership `name`, and returns its guard. If a signal arrives first, leaves the
-    /// queue and returns the signal's exit code as `Ok(Err(_))`. Leaving matters because this client's key in the queue would
-    /// block others until its lease expired.
+    /// Waits until this client holds the lock or leadership `name`, and returns its guard. If a signal
+    /// arrives first, leaves the queue and returns the signal's exit code as `Ok(Err(_))`. Leaving matters
+    /// because this client's key in the queue would block others until its lease expired.
     async fn acquire(
         self,
         client: &KvClient,
@@ -214,8 +217,9 @@ impl Claim {
         Ok(Err(caught.exit()))
     }
 
-    /// Joins the queue for `name`, and waits until this client holds it. Gives up with an error once `wait` has passed or
-    /// `leave` is cancelled. If the client's lease expires during an outage, it joins the queue again.
+    /// Joins the queue for `name`, and waits until this client holds it. Gives up with an error once `wait`
+    /// has passed or `leave` is cancelled. If the client's lease expires during an outage, it joins the queue
+    /// again.
     async fn queue(
         &self,
         client: &KvClient,
@@ -225,13 +229,14 @@ impl Claim {
         let (Self { name, value, ttl_s, wait }, began) = (self, Instant::now());
         let time_left = || wait.map_or(Duration::MAX, |wait| wait.saturating_sub(began.elapsed()));
         let holder = match client.holder(name).await {
-            // A node has answered, although it cannot serve now. So the address is right: ignore the error, and go on to wait
-            // for the lock.
+            // A node has answered, although it cannot serve now. So the address is right: ignore the error,
+            // and go on to wait for the lock.
             Err(error @ ClientError::Refused { .. }) if error.is_unavailable() => None,
             holder => holder?,
         };
-        // Tell the user who holds the lock. Without a terminal, print nothing, because cron mails any output of a command. But
-        // do print if an ordinary data key under the lock's name blocks the lock, because that wait may never end.
+        // Tell the user who holds the lock. Without a terminal, print nothing, because cron mails any output
+        // of a command. But do print if an ordinary data key under the lock's name blocks the lock, because
+        // that wait may never end.
         if let Some(holder) = holder
             && (terminal.is_interactive || is_ordinary(&holder))
             && !terminal.is_json()
@@ -261,9 +266,9 @@ impl Claim {
     }
 }
 
-/// Whether `key`, found under a lock's name, is an ordinary data key instead of a lock key. A lock key belongs to a client that
-/// holds or awaits the lock, and ends in the ID of its own lease. An ordinary key may block the lock forever, even if it has a
-/// lease.
+/// Whether `key`, found under a lock's name, is an ordinary data key instead of a lock key. A lock key
+/// belongs to a client that holds or awaits the lock, and ends in the ID of its own lease. An ordinary key
+/// may block the lock forever, even if it has a lease.
 fn is_ordinary(key: &KeyValue) -> bool {
     key.lease == 0 || !key.key.ends_with(format!("/{:x}", key.lease).as_bytes())
 }
@@ -279,11 +284,12 @@ fn describe(holder: &KeyValue) -> String {
     }
 }
 
-/// Releases the lock or leadership that `guard` holds, and returns the result. If a signal has been caught or arrives meanwhile,
-/// waits at most [`RELEASE_TIMEOUT`] more, and returns `None` if that runs out.
+/// Releases the lock or leadership that `guard` holds, and returns the result. If a signal has been caught or
+/// arrives meanwhile, waits at most [`RELEASE_TIMEOUT`] more, and returns `None` if that runs out.
 async fn release(client: &KvClient, guard: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
-    // Read the key before releasing the lock, to find a member that answers: a read moves on from an unresponsive member after a
-    // second. The write that releases the lock then goes to the member that answered.
+    // Read the key before releasing the lock, to find a member that answers: a read moves on from an
+    // unresponsive member after a second. The write that releases the lock then goes to the member that
+    // answered.
     let released = client.get(guard.key.clone()).and_then(|_| guard.release());
     tokio::select! {
         released = Box::pin(released) => Some(released),

@@ -1,4 +1,5 @@
-//! What `aspen status` says about members that do not answer: which they are, what that means, and what to do.
+//! What `aspen status` says about members that do not answer: which they are, what that means, and what to
+//! do.
 
 use aspen_model::{ClusterOverview, ClusterStatus, Finding, Member, NodeState, Role};
 
@@ -14,14 +15,14 @@ pub(super) struct LostMembers<'a> {
 }
 
 impl<'a> LostMembers<'a> {
-    /// Collects the members that the queried node cannot reach. Returns `None` if there are none. Also returns `None` if the
-    /// queried node itself takes no part in the cluster, for example because it was removed or is stopping. It then cannot tell
-    /// whether the others are reachable.
+    /// Collects the members that the queried node cannot reach. Returns `None` if there are none. Also
+    /// returns `None` if the queried node itself takes no part in the cluster, for example because it was
+    /// removed or is stopping. It then cannot tell whether the others are reachable.
     pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
         let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
-        // Check whether the queried node takes part in its cluster. Its `findings` are the problems that it reports about
-        // itself.
+        // Check whether the queried node takes part in its cluster. Its `findings` are the problems that it
+        // reports about itself.
         let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
         let takes_part = !findings.any(|finding| Finding::KEPT_OUT_CODES.contains(&finding.code.as_str()))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
@@ -46,8 +47,9 @@ impl<'a> LostMembers<'a> {
         let voters = self.status.members.iter().filter(|member| member.role != Role::Learner).count();
         let lost_voters = self.lost.iter().filter(|member| member.role != Role::Learner).count();
         match (voters - lost_voters).checked_sub(voters / 2 + 1) {
-            // Too few voters are reachable for a quorum, but the node still reports `serving`. This happens because the node
-            // notices unreachable voters before the timeout after which it declares its quorum lost.
+            // Too few voters are reachable for a quorum, but the node still reports `serving`. This happens
+            // because the node notices unreachable voters before the timeout after which it declares its
+            // quorum lost.
             None if self.status.state == NodeState::Serving => {
                 ", so the cluster may have just lost its quorum"
             }

@@ -1,4 +1,5 @@
-//! Warnings about arguments that are valid but probably not what the user intended. The command still runs as it was typed.
+//! Warnings about arguments that are valid but probably not what the user intended. The command still runs as
+//! it was typed.
 
 use std::env;
 use std::ffi::OsStr;
@@ -40,8 +41,8 @@ fn of_put(args: &PutArgs) -> Warning {
     if args.lease == Some(0) {
         return Some("--lease 0 means no lease, so the key never expires; use --ttl to make it expire");
     }
-    // A value after `--` is meant literally, so it gets no warning. The raw arguments are searched, because clap does not report
-    // whether it has seen `--`.
+    // A value after `--` is meant literally, so it gets no warning. The raw arguments are searched, because
+    // clap does not report whether it has seen `--`.
     if env::args_os().any(|word| word == "--") {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Resolves member names to node IDs. A name must match exactly one member; partial or ambiguous names are errors.
+//! Resolves member names to node IDs. A name must match exactly one member; partial or ambiguous names are
+//! errors.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +10,8 @@ use aspen_transport::ticket::join::JoinTicket;
 use crate::args::MemberRef;
 use crate::error::CliError;
 
-/// Resolves members that are given by ID or by name to their node IDs. The cluster is asked for its members only if at least one
-/// is given by name.
+/// Resolves members that are given by ID or by name to their node IDs. The cluster is asked for its members
+/// only if at least one is given by name.
 pub(super) async fn ids(client: &KvClient, wanted: &[MemberRef]) -> Result<BTreeSet<NodeId>, CliError> {
     let has_name = wanted.iter().any(|member| matches!(member, MemberRef::Name(_)));
     let members = if has_name { client.status().await?.members } else { Vec::new() };
@@ -25,7 +26,8 @@ pub(super) async fn id(client: &KvClient, wanted: MemberRef) -> Result<NodeId, C
     Ok(ids(client, &[wanted]).await?.pop_first().expect("a member has an ID"))
 }
 
-/// Returns the node ID of the member in `members` that has the `wanted` ID or name. Fails if no member or several members match.
+/// Returns the node ID of the member in `members` that has the `wanted` ID or name. Fails if no member or
+/// several members match.
 pub(super) fn find(members: &[Member], wanted: &MemberRef) -> Result<NodeId, CliError> {
     let is_wanted = |member: &&Member| match wanted {
         MemberRef::Id(id) => member.node_id == *id,
@@ -33,7 +35,8 @@ pub(super) fn find(members: &[Member], wanted: &MemberRef) -> Result<NodeId, Cli
     };
     let wanted = match wanted {
         MemberRef::Id(id) => format!("the ID {id}"),
-        // The user may have passed a join ticket as the name by mistake. Hide it in the error, because a ticket is a secret.
+        // The user may have passed a join ticket as the name by mistake. Hide it in the error, because a
+        // ticket is a secret.
         MemberRef::Name(name) => format!("the name '{}'", JoinTicket::hide_in(name)),
     };
     match members.iter().filter(is_wanted).collect::<Vec<_>>()[..] {

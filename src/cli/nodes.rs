@@ -21,16 +21,17 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
-/// Prints a table with one row per member, followed by the warnings that the members report. A row shows the status that the
-/// member reports about itself. For an unreachable member, it shows when the member became unreachable.
+/// Prints a table with one row per member, followed by the warnings that the members report. A row shows the
+/// status that the member reports about itself. For an unreachable member, it shows when the member became
+/// unreachable.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
     let paths = paths.unwrap_or_default();
     let header = ["ID", "ROLE", "STATE", "TERM", "APPLIED", "LAG", "DISK", "VERSION", "PATH", "NAME"];
     let rows = overview.nodes.iter().map(|view| {
-        // Show no network path for an unreachable member. A connection to a dead member may still be listed, because it stays
-        // open until it times out.
+        // Show no network path for an unreachable member. A connection to a dead member may still be listed,
+        // because it stays open until it times out.
         let path = paths.iter().find(|path| path.node_id == view.node_id && view.reachable);
         let path = path.map_or(NONE.to_owned(), path_cell);
         let member = overview.status.members.iter().find(|member| member.node_id == view.node_id);
@@ -44,7 +45,8 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     });
     terminal.table(&header, rows)?;
     for view in &overview.nodes {
-        // Print why a member has sent no report, unless the first line of the status already gives that reason.
+        // Print why a member has sent no report, unless the first line of the status already gives that
+        // reason.
         if let (None, Some(reason)) = (&view.report, &view.reason)
             && !overview.status.detail.contains(reason)
         {
@@ -66,8 +68,8 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
 }
 
 fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
-    // For the queried node, take the state from `status` instead of `report`. `status` is newer, because the node made its own
-    // report first and then waited for the other members' reports.
+    // For the queried node, take the state from `status` instead of `report`. `status` is newer, because the
+    // node made its own report first and then waited for the other members' reports.
     let state = if node_id == status.node_id { status.state } else { report.state };
     vec![
         node_id.to_string(),
@@ -95,7 +97,8 @@ fn unreachable_row(view: &NodeView, role: String, path: String) -> Vec<String> {
     vec![view.node_id.to_string(), role, state, unknown(), unknown(), unknown(), unknown(), unknown(), path]
 }
 
-/// Formats the network path from the queried node to a peer as a table cell: "direct" or "relay", and the round-trip time.
+/// Formats the network path from the queried node to a peer as a table cell: "direct" or "relay", and the
+/// round-trip time.
 pub(super) fn path_cell(path: &PeerPath) -> String {
     let kind = match path.path_type {
         Some(PathType::Direct) => "direct",
@@ -216,8 +219,8 @@ fn disk_state(state: DiskState) -> &'static str {
     if state == DiskState::Well { "healthy" } else { state.as_str() }
 }
 
-/// Formats one line about a node's disk: its health, its free and reserved space, and any fsync in progress. The line says
-/// "storage", because an in-memory node reports its memory as its disk.
+/// Formats one line about a node's disk: its health, its free and reserved space, and any fsync in progress.
+/// The line says "storage", because an in-memory node reports its memory as its disk.
 pub(super) fn disk_line(disk: &DiskStatus) -> String {
     let mut line = format!("storage {}", disk_state(disk.state));
     if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
@@ -229,15 +232,15 @@ pub(super) fn disk_line(disk: &DiskStatus) -> String {
     line
 }
 
-/// Returns the role that a table shows for `member`. A candidate is shown as a follower. If the queried node has lost its
-/// leader, the member that it lists as leader is also shown as a follower. A node keeps listing its former leader until another
-/// one is elected.
+/// Returns the role that a table shows for `member`. A candidate is shown as a follower. If the queried node
+/// has lost its leader, the member that it lists as leader is also shown as a follower. A node keeps listing
+/// its former leader until another one is elected.
 pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
     listed_role(role_in(status.state, member.role))
 }
 
-/// Returns the role to show for a node in `state`. A leader in the state `no_leader` has lost its quorum, and is shown as a
-/// follower, although Raft still calls it the leader.
+/// Returns the role to show for a node in `state`. A leader in the state `no_leader` has lost its quorum, and
+/// is shown as a follower, although Raft still calls it the leader.
 fn role_in(state: NodeState, role: Role) -> Role {
     if role == Role::Leader && state == NodeState::NoLeader { Role::Follower } else { role }
 }
@@ -250,8 +253,8 @@ pub(super) fn listed_role(role: Role) -> Role {
     }
 }
 
-/// Prints one line about backups, if the node reports any backup status. It gives the time of the last backup and the time up to
-/// which the backup chain can be restored, each with its age.
+/// Prints one line about backups, if the node reports any backup status. It gives the time of the last backup
+/// and the time up to which the backup chain can be restored, each with its age.
 pub(super) fn print_backups(
     terminal: &mut Terminal<'_>,
     backups: Option<BackupStatus>,

@@ -10,18 +10,18 @@ use super::output::Terminal;
 /// Pause before a failed call is retried. It is short compared with a lease's minimum time to live.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// A failure counts as a new outage, and is reported again, if more than this time has passed since the previous failure. The
-/// value is well above the 20 s that can pass between two failures of one outage.
+/// A failure counts as a new outage, and is reported again, if more than this time has passed since the
+/// previous failure. The value is well above the 20 s that can pass between two failures of one outage.
 const OUTAGE_GAP: Duration = Duration::from_secs(60);
 
-/// Decides whether a long-running command retries a call that failed because of a cluster outage. It also remembers what it has
-/// printed, so that each outage is reported once.
+/// Decides whether a long-running command retries a call that failed because of a cluster outage. It also
+/// remembers what it has printed, so that each outage is reported once.
 pub(super) struct Outage {
-    /// Whether `--timeout` was given. If so, the client has already retried a failed call for that long, so the command fails
-    /// instead of retrying again.
+    /// Whether `--timeout` was given. If so, the client has already retried a failed call for that long, so
+    /// the command fails instead of retrying again.
     has_timeout: bool,
-    /// The errors that were already printed during this outage, so that each is printed once. `Some(id)` means that the wrong
-    /// cluster `id` has answered, and `None` stands for any other error.
+    /// The errors that were already printed during this outage, so that each is printed once. `Some(id)`
+    /// means that the wrong cluster `id` has answered, and `None` stands for any other error.
     reported: Vec<Option<ClusterId>>,
     failed_at: Instant,
 }
@@ -31,9 +31,9 @@ impl Outage {
         Self { has_timeout: timeout.is_some(), reported: Vec::new(), failed_at: Instant::now() }
     }
 
-    /// Handles a failed call by sleeping, after which the caller retries. Prints one note per outage, and one for each wrong
-    /// cluster that answers during the outage. Returns `error` instead if waiting cannot resolve it, or if `--timeout` was
-    /// given.
+    /// Handles a failed call by sleeping, after which the caller retries. Prints one note per outage, and one
+    /// for each wrong cluster that answers during the outage. Returns `error` instead if waiting cannot
+    /// resolve it, or if `--timeout` was given.
     pub(super) async fn pause(
         &mut self,
         terminal: &mut Terminal<'_>,
@@ -55,9 +55,9 @@ impl Outage {
         Ok(())
     }
 
-    /// Prints a note that a watch has lost its connection to the cluster and will resume. Without the note, the user would see
-    /// nothing until the watch fails with an error, which happens much later. Prints nothing if `--timeout` was given or the
-    /// outage is already reported.
+    /// Prints a note that a watch has lost its connection to the cluster and will resume. Without the note,
+    /// the user would see nothing until the watch fails with an error, which happens much later. Prints
+    /// nothing if `--timeout` was given or the outage is already reported.
     pub(super) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
         if !self.has_timeout && self.reported.is_empty() {
             terminal.note("the watch has lost the cluster, and will resume without a gap");

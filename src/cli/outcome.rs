@@ -19,7 +19,8 @@ use crate::signals::{Caught, Signals};
 pub(super) enum OnClosedPipe {
     /// The command runs to its end without output, and keeps its own exit code.
     Continue,
-    /// The command stops with success, because its output can be long or endless, and the reader has seen enough.
+    /// The command stops with success, because its output can be long or endless, and the reader has seen
+    /// enough.
     Stop,
     /// The command fails, because it has created something that is useless without the output.
     Fail,
@@ -94,7 +95,8 @@ impl Writing {
         }
     }
 
-    /// Awaits `command`, which writes through `client`. Returns its result, and the signal if one has interrupted it.
+    /// Awaits `command`, which writes through `client`. Returns its result, and the signal if one has
+    /// interrupted it.
     pub(super) async fn supervise(
         self,
         client: &KvClient,
@@ -128,8 +130,9 @@ impl Writing {
     }
 }
 
-/// Waits for the client's first write, and then for a signal. Until that write, signals keep their default action, so
-/// that Ctrl-C also ends a blocking read of the standard input. Returns `None` if signals cannot be caught.
+/// Waits for the client's first write, and then for a signal. Until that write, signals keep their default
+/// action, so that Ctrl-C also ends a blocking read of the standard input. Returns `None` if signals cannot
+/// be caught.
 async fn signal_during_write(client: &KvClient) -> Option<Caught> {
     client.write_counts().wait_for(|writes| writes.begun > 0).await.map(drop).ok()?;
     let mut signals = Signals::catch().ok()?;

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - Results are escaped here if they go to a terminal. A pipe gets them unchanged.
-//! - Errors and notes are always escaped, because the standard error often ends up in a log. Passwords in them are hidden,
-//!   except by `note_with_keys`.
+//! - Errors and notes are always escaped, because the standard error often ends up in a log. Passwords in
+//!   them are hidden, except by `note_with_keys`.
 
 use std::io::{self, Read, Write};
 
@@ -53,7 +53,8 @@ impl Terminal<'_> {
         self.highlighted(text, (Style::new(), ""), "")
     }
 
-    /// Prints `before`, `text` and `after` as one line on the standard output, with `text` in the given style.
+    /// Prints `before`, `text` and `after` as one line on the standard output, with `text` in the given
+    /// style.
     pub(super) fn highlighted(
         &mut self,
         before: &str,
@@ -68,13 +69,14 @@ impl Terminal<'_> {
         if self.is_interactive { printable::line(text) } else { text.to_owned() }
     }
 
-    /// Prints a note to the standard error, with any passwords hidden. With `--json`, the note is a line of JSON.
+    /// Prints a note to the standard error, with any passwords hidden. With `--json`, the note is a line of
+    /// JSON.
     pub(super) fn note(&mut self, text: &str) {
         self.note_with_keys(&printable::without_passwords(text));
     }
 
-    /// Like `note`, but does not hide passwords. Use it for a note that suggests a command to paste, in which keys must stay
-    /// unchanged even if they look like credentials.
+    /// Like `note`, but does not hide passwords. Use it for a note that suggests a command to paste, in which
+    /// keys must stay unchanged even if they look like credentials.
     pub(super) fn note_with_keys(&mut self, text: &str) {
         let line = if self.is_json() {
             printable::json(&serde_json::json!({ "note": text }).to_string())
@@ -84,8 +86,8 @@ impl Terminal<'_> {
         writeln!(self.stderr, "{line}").ok();
     }
 
-    /// Prints a value. A pipe or a file gets exactly its bytes. A terminal gets control characters escaped, and a
-    /// final line end.
+    /// Prints a value. A pipe or a file gets exactly its bytes. A terminal gets control characters escaped,
+    /// and a final line end.
     pub(super) fn bare(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         if !self.is_interactive {
             return Ok(self.stdout.write_all(bytes)?);
@@ -128,8 +130,8 @@ impl Terminal<'_> {
         Ok(self.stdout.flush()?)
     }
 
-    /// Prints an error and its advice to the standard error. A failure to print is ignored, because it cannot be
-    /// reported.
+    /// Prints an error and its advice to the standard error. A failure to print is ignored, because it cannot
+    /// be reported.
     pub(super) fn print_error(&mut self, error: &CliError, reach: &Reach) {
         let mut body = error.body();
         let shown = |text: &str| printable::without_passwords_of_arguments(&reach.complete(text));
@@ -165,8 +167,8 @@ impl<T> Encoded<T> {
     }
 }
 
-/// JSON output that contains a decimal lease ID. It adds the same ID in hexadecimal as `lease_hex`, because command-line
-/// arguments take lease IDs in hexadecimal.
+/// JSON output that contains a decimal lease ID. It adds the same ID in hexadecimal as `lease_hex`, because
+/// command-line arguments take lease IDs in hexadecimal.
 #[derive(Debug, Serialize)]
 pub(super) struct Leased<T> {
     #[serde(flatten)]
@@ -195,7 +197,8 @@ pub(super) fn cell(bytes: &[u8]) -> String {
     }
 }
 
-/// Reads an input up to `max_bytes` and one more byte, so that the caller can detect an input that is too large.
+/// Reads an input up to `max_bytes` and one more byte, so that the caller can detect an input that is too
+/// large.
 pub(super) fn read_up_to(input: &mut dyn Read, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take(max_bytes as u64 + 1).read_to_end(&mut bytes)?;

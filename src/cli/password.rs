@@ -1,4 +1,5 @@
-//! Reads passwords from a file, an environment variable or a terminal prompt. A password is never accepted as a command-line argument.
+//! Reads passwords from a file, an environment variable or a terminal prompt. A password is never accepted as
+//! a command-line argument.
 
 use std::env;
 use std::fs::File;
@@ -17,15 +18,15 @@ use crate::error::password::PasswordError;
 use crate::kv::read_input;
 use crate::output::Terminal;
 
-/// The environment variable through which the interactive `aspen` shell passes the user's password to the commands that it runs.
-/// Those commands remove it from the environment of any program that they start.
+/// The environment variable through which the interactive `aspen` shell passes the user's password to the
+/// commands that it runs. Those commands remove it from the environment of any program that they start.
 pub(super) const SHELL_VARIABLE: &str = "ASPEN_SHELL_PASSWORD";
 
 /// Longest line that a Linux terminal delivers.
 const TYPED_LINE_BYTES: usize = 4096;
 
-/// Returns the user name and password to log in with, or `None` if no user was named. The password comes from a file, an
-/// environment variable or a prompt, in that order.
+/// Returns the user name and password to log in with, or `None` if no user was named. The password comes from
+/// a file, an environment variable or a prompt, in that order.
 pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
     let inherited = || variable("ASPEN_USER").filter(|_| globals.token_file.is_none());
     let user = match globals.user.clone().or_else(inherited) {
@@ -36,8 +37,8 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
         None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
         None => return Ok(None),
     };
-    // Skip a password file that is not a regular file if `SHELL_VARIABLE` is set. Such a file is a pipe that the interactive
-    // shell has already read, and the shell passes the password in that variable.
+    // Skip a password file that is not a regular file if `SHELL_VARIABLE` is set. Such a file is a pipe that
+    // the interactive shell has already read, and the shell passes the password in that variable.
     let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
     let password = if let Some(path) = file_of(globals).filter(is_readable) {
         read_file(&path)?
@@ -50,8 +51,8 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
     Ok(Some((user, password)))
 }
 
-/// Returns a warning if `ASPEN_USER` is ignored because a token file is given. The user should know, because the token may have
-/// more permissions than `ASPEN_USER` has.
+/// Returns a warning if `ASPEN_USER` is ignored because a token file is given. The user should know, because
+/// the token may have more permissions than `ASPEN_USER` has.
 pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
     let is_ignored =
         globals.user.is_none() && globals.token_file.is_some() && variable("ASPEN_USER").is_some();
@@ -64,8 +65,8 @@ fn file_of(globals: &Globals) -> Option<PathBuf> {
     globals.password_file.clone().or_else(|| Some(home::expand(variable("ASPEN_PASSWORD_FILE")?.into())))
 }
 
-/// Refuses a put that would read its value from the same pipe as the password. Reading the password empties the pipe, so the put
-/// would store an empty value.
+/// Refuses a put that would read its value from the same pipe as the password. Reading the password empties
+/// the pipe, so the put would store an empty value.
 pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(), PasswordError> {
     let pipe_at = |path: &Path| {
         let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
@@ -80,8 +81,8 @@ pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(),
     }
 }
 
-/// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a colon in the user's
-/// name as etcdctl's `NAME:PASSWORD`.
+/// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a
+/// colon in the user's name as etcdctl's `NAME:PASSWORD`.
 fn is_supplied(globals: &Globals) -> bool {
     let variables = ["ASPEN_PASSWORD_FILE", SHELL_VARIABLE, "ASPEN_PASSWORD"];
     globals.password_file.is_some() || variables.into_iter().any(|name| variable(name).is_some())
@@ -122,7 +123,8 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads a password from a file or a pipe, by the same rules with which a node reads a user's `password_file`.
+/// Reads a password from a file or a pipe, by the same rules with which a node reads a user's
+/// `password_file`.
 fn read_file(path: &Path) -> Result<String, CliError> {
     let credentials = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
     let secret = secret_file::read_once(path, credentials.as_deref())?;
@@ -139,8 +141,8 @@ fn line_of(bytes: &[u8]) -> Result<String, PasswordError> {
     }
 }
 
-/// Opens `/dev/tty` for a password prompt. The prompt cannot use the standard input, which may carry the command's data. Returns
-/// `None` if neither the standard input nor the standard error is a terminal.
+/// Opens `/dev/tty` for a password prompt. The prompt cannot use the standard input, which may carry the
+/// command's data. Returns `None` if neither the standard input nor the standard error is a terminal.
 fn open_terminal() -> Option<File> {
     let is_attended = io::stdin().is_terminal() || io::stderr().is_terminal();
     is_attended.then(|| File::options().read(true).write(true).open("/dev/tty").ok())?
@@ -154,8 +156,8 @@ fn ask(tty: &File, prompt: &str) -> Result<String, PasswordError> {
 fn read_without_echo(mut tty: &File, prompt: &str) -> io::Result<Vec<u8>> {
     let usual = tcgetattr(tty)?;
     let mut without_echo = usual.clone();
-    // Turn off the echo, and make Ctrl-C end the line instead of killing the process. A killed process would leave the
-    // terminal's echo off.
+    // Turn off the echo, and make Ctrl-C end the line instead of killing the process. A killed process would
+    // leave the terminal's echo off.
     without_echo.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
     without_echo.local_flags.insert(LocalFlags::ICANON);
     without_echo.control_chars[SpecialCharacterIndices::VEOL as usize] =

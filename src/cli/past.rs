@@ -21,8 +21,8 @@ pub(crate) async fn revision(
     Ok(Some(Revision(found.map_err(explain)?.revision)))
 }
 
-/// Adapts a node's error about a past revision or time for command-line users. It adds readable timestamps, and advice in terms
-/// of `aspen`'s commands and flags. Other errors are returned unchanged.
+/// Adapts a node's error about a past revision or time for command-line users. It adds readable timestamps,
+/// and advice in terms of `aspen`'s commands and flags. Other errors are returned unchanged.
 pub(crate) fn explain(mut failure: ClientError) -> ClientError {
     let ClientError::Refused { error, .. } = &mut failure else { return failure };
     if let Some(earliest_ms) = error.number("earliest_ms") {

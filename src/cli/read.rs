@@ -1,4 +1,5 @@
-//! `aspen get`, `aspen range` and `aspen export`. Each reads keys as of a single revision, from the cluster or from a backup.
+//! `aspen get`, `aspen range` and `aspen export`. Each reads keys as of a single revision, from the cluster
+//! or from a backup.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -18,8 +19,8 @@ use crate::output::{Terminal, cell, encoded_kv, readable};
 use crate::past;
 use crate::stored::{Stored, with_backup};
 
-/// Starts reading the keys of a range, from the cluster or from `--backup`. Also returns the path of the backup that is read. If
-/// `--backup` names a directory, that path may be one file in it.
+/// Starts reading the keys of a range, from the cluster or from `--backup`. Also returns the path of the
+/// backup that is read. If `--backup` names a directory, that path may be one file in it.
 async fn open<'c>(
     client: &'c KvClient,
     terminal: &mut Terminal<'_>,
@@ -108,7 +109,8 @@ pub(super) async fn range(
     listing.end(terminal)?;
     terminal.flush()?;
     match rows.pop().await? {
-        // No command for the next page can be suggested, because the next key contains a zero byte, which no argument can hold.
+        // No command for the next page can be suggested, because the next key contains a zero byte, which no
+        // argument can hold.
         Some(next) if next.key.contains(&0) => {
             terminal.note("there are more keys; raise --limit to list them");
         }
@@ -128,8 +130,8 @@ pub(super) async fn range(
     Ok(Exit::Done)
 }
 
-/// Builds the `aspen range` arguments that list the next page after a listing stopped at `--limit`. The page starts at the key
-/// `from`, and is read from the same revision and source.
+/// Builds the `aspen range` arguments that list the next page after a listing stopped at `--limit`. The page
+/// starts at the key `from`, and is read from the same revision and source.
 fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<PathBuf>) -> Words {
     let words = Words::of(&["range"])
         .flag("--prefix", args.prefix.as_ref())
@@ -140,8 +142,8 @@ fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<P
     of_same_state(words, &args.state, revision, backup)
 }
 
-/// Appends flags to the suggested command `words`, so that it reads the same data as the current command: the same `revision`,
-/// from the same cluster or `backup`.
+/// Appends flags to the suggested command `words`, so that it reads the same data as the current command: the
+/// same `revision`, from the same cluster or `backup`.
 fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Option<PathBuf>) -> Words {
     let words = words
         .flag("--rev", backup.as_deref().is_none_or(is_chain).then(|| revision.to_string()))
@@ -149,8 +151,8 @@ fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Op
     with_backup(words, backup.as_deref(), &state.offline.source)
 }
 
-/// Prints the keys of `aspen range` page by page, as they arrive. Each page becomes a table, or plain lines with `--keys-only`.
-/// With `--json`, all pages form one array.
+/// Prints the keys of `aspen range` page by page, as they arrive. Each page becomes a table, or plain lines
+/// with `--keys-only`. With `--json`, all pages form one array.
 struct Listing {
     keys_only: bool,
     printed: usize,

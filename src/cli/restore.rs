@@ -1,8 +1,9 @@
-//! `aspen restore`: replaces all keys and leases of a cluster with those of a backup. It can also add the backup's users.
+//! `aspen restore`: replaces all keys and leases of a cluster with those of a backup. It can also add the
+//! backup's users.
 //!
-//! The backup file is read twice: once to verify it before anything is sent, and once to send it. The cluster stages the upload,
-//! and applies it only when it is complete and its checksums match. With `--prefix`, `--key` or `--match`, the module
-//! [`selected`] restores only the matching keys instead.
+//! The backup file is read twice: once to verify it before anything is sent, and once to send it. The cluster
+//! stages the upload, and applies it only when it is complete and its checksums match. With `--prefix`,
+//! `--key` or `--match`, the module [`selected`] restores only the matching keys instead.
 
 mod plan;
 mod preview;
@@ -89,8 +90,8 @@ async fn replace_all(
     Ok(Exit::Done)
 }
 
-/// Begins a restore in the cluster, and returns its ID. Without `replace`, this fails if the cluster already has keys. With
-/// `replace`, it prints how many keys will be replaced, if there are any.
+/// Begins a restore in the cluster, and returns its ID. Without `replace`, this fails if the cluster already
+/// has keys. With `replace`, it prints how many keys will be replaced, if there are any.
 async fn begin(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -99,12 +100,12 @@ async fn begin(
 ) -> Result<RestoreId, CliError> {
     let id = RestoreId::random();
     let revision = verified.header.revision;
-    // Begin without permission to replace keys, even with `--replace`. If the cluster is not empty, its refusal says how many
-    // keys it has, and that number is shown to the user.
+    // Begin without permission to replace keys, even with `--replace`. If the cluster is not empty, its
+    // refusal says how many keys it has, and that number is shown to the user.
     match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),
-        // The cluster is empty now. Still begin again with `replace` set, because `--replace` must also cover keys that are
-        // written before the restore is committed.
+        // The cluster is empty now. Still begin again with `replace` set, because `--replace` must also cover
+        // keys that are written before the restore is committed.
         Ok(_) => {}
         Err(ClientError::Refused { error, .. }) if error.code == "not_empty" => {
             let number = |name| error.number(name).unwrap_or_default();
@@ -120,14 +121,15 @@ async fn begin(
         }
         Err(error) => return Err(error.into()),
     }
-    // Use a new restore ID for this second `begin`, because the cluster ignores a `begin` whose ID it has already seen.
+    // Use a new restore ID for this second `begin`, because the cluster ignores a `begin` whose ID it has
+    // already seen.
     let id = RestoreId::random();
     client.restore_step(&RestoreStep::begin(id, revision, replace)).await?;
     Ok(id)
 }
 
-/// Uploads the backup to the restore `id`, without committing it: first the catalog (users, roles, clients and leases), and then
-/// all chunks of keys. Returns the `Plan` that says how much of the catalog was sent.
+/// Uploads the backup to the restore `id`, without committing it: first the catalog (users, roles, clients
+/// and leases), and then all chunks of keys. Returns the `Plan` that says how much of the catalog was sent.
 async fn stage(
     client: &KvClient,
     source: &Source,
@@ -145,8 +147,8 @@ async fn stage(
     }
     let bar = key_bar("restore");
     bar.set_length(checked.keys);
-    // The file need not be verified again. If it has changed since it was verified, the commit fails, because the commit
-    // compares the upload with the verified checksums.
+    // The file need not be verified again. If it has changed since it was verified, the commit fails, because
+    // the commit compares the upload with the verified checksums.
     while let Some(part) = reader.next_part()? {
         if let Decoded::Chunk { number, checksum, keys, rows } = part {
             client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;

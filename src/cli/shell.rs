@@ -1,8 +1,8 @@
 //! The interactive shell: `aspen` without a command, on a terminal.
 //!
-//! Each command runs as a child process of this same program. Ctrl-C therefore does what it does on the command
-//! line: it ends a command even in a blocking read, `lock` waits for its child, and `elect` resigns. The shell
-//! itself only has to survive the signal.
+//! Each command runs as a child process of this same program. Ctrl-C therefore does what it does on the
+//! command line: it ends a command even in a blocking read, `lock` waits for its child, and `elect` resigns.
+//! The shell itself only has to survive the signal.
 
 mod completion;
 mod history;
@@ -37,8 +37,8 @@ use crate::{help, password, usage};
 
 const PROMPT: &str = "aspen> ";
 
-/// Default timeout of the health request that the shell sends at startup to see which cluster answers. It leaves time to try a
-/// second member if the first is unresponsive.
+/// Default timeout of the health request that the shell sends at startup to see which cluster answers. It
+/// leaves time to try a second member if the first is unresponsive.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 const HELP: &str = "\
@@ -52,7 +52,8 @@ the history, Ctrl-L clears the screen, and Ctrl-D exits.
 A line that begins with a space is not saved in the history.
 Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes.";
 
-/// The interactive `aspen` shell. It holds the global flags that it was started with, and passes them on to each command.
+/// The interactive `aspen` shell. It holds the global flags that it was started with, and passes them on to
+/// each command.
 pub struct Shell {
     globals: Globals,
     flags: ArgMatches,
@@ -90,9 +91,9 @@ impl Shell {
         }
     }
 
-    /// Reads the user's password if needed, and prints the shell's greeting: which cluster and node answer, or why none does. An
-    /// unreachable cluster is not an error. Unusable flags or a wrong password are errors, because no command could work with
-    /// them.
+    /// Reads the user's password if needed, and prints the shell's greeting: which cluster and node answer,
+    /// or why none does. An unreachable cluster is not an error. Unusable flags or a wrong password are
+    /// errors, because no command could work with them.
     async fn greet(
         &mut self,
         known: Option<KnownClusters>,
@@ -137,10 +138,11 @@ impl Shell {
         known: Option<KnownClusters>,
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
-        // Look up this binary's path only once. After a package upgrade, the kernel would report the path of the deleted old file.
+        // Look up this binary's path only once. After a package upgrade, the kernel would report the path of
+        // the deleted old file.
         let program = env::current_exe().unwrap_or_else(|_| "aspen".into());
-        // The shell must survive SIGINT and SIGQUIT. It catches them instead of ignoring them, because its child processes would
-        // inherit an ignored signal.
+        // The shell must survive SIGINT and SIGQUIT. It catches them instead of ignoring them, because its
+        // child processes would inherit an ignored signal.
         let _context = runtime.enter();
         let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
         let config = Config::builder()
@@ -168,16 +170,17 @@ impl Shell {
                 Ok(ControlFlow::Continue(())) => {}
                 Err(error) => self.print_error(terminal, &error),
             }
-            // The next prompt would erase the command's last line of output if that line has no newline. So print a full row of
-            // spaces and a carriage return. The spaces wrap to a new line only if the cursor was in the middle of a line.
+            // The next prompt would erase the command's last line of output if that line has no newline. So
+            // print a full row of spaces and a carriage return. The spaces wrap to a new line only if the
+            // cursor was in the middle of a line.
             let columns = editor.dimensions().map_or(0, |(columns, _)| usize::from(columns));
             write!(terminal.stdout, "{:columns$}\r", "")?;
             terminal.flush()?;
         }
     }
 
-    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails, the remaining ones are
-    /// skipped. Returns `Break` if a command is `exit`.
+    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails, the
+    /// remaining ones are skipped. Returns `Break` if a command is `exit`.
     fn run_text(
         &self,
         program: &Path,
@@ -198,14 +201,15 @@ impl Shell {
                         .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
-                    // Print the hint only after the child has started. The hint may tell the user to press Ctrl-C, which must
-                    // already reach the child by then.
+                    // Print the hint only after the child has started. The hint may tell the user to press
+                    // Ctrl-C, which must already reach the child by then.
                     if let Some(hint) = command.as_ref().and_then(hint) {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    // `lock`, `elect`, `watch` and `backup --follow` can exit successfully after Ctrl-C, so their success does
-                    // not show that the user wants to continue. Never run the remaining pasted lines after one of them.
+                    // `lock`, `elect`, `watch` and `backup --follow` can exit successfully after Ctrl-C, so
+                    // their success does not show that the user wants to continue. Never run the remaining
+                    // pasted lines after one of them.
                     let may_be_interrupted =
                         matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)))
                             || matches!(&command, Some(Command::Backup(args)) if args.follow);
@@ -228,8 +232,9 @@ impl Shell {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Returns the flags that the shell was started with, as arguments for the command `typed`. Flags that `typed` sets itself
-    /// are left out. So are `--user` and `--password-file` if `typed` has its own credentials.
+    /// Returns the flags that the shell was started with, as arguments for the command `typed`. Flags that
+    /// `typed` sets itself are left out. So are `--user` and `--password-file` if `typed` has its own
+    /// credentials.
     fn kept_flags(&self, typed: &ArgMatches) -> Vec<OsString> {
         let mut kept = Vec::new();
         for argument in Globals::command().get_arguments() {
@@ -260,7 +265,8 @@ fn names_caller(typed: &ArgMatches) -> bool {
     ["user", "token_file"].iter().any(|id| typed.value_source(id) == Some(ValueSource::CommandLine))
 }
 
-/// Builds the clap definition for lines typed in the shell: `aspen`'s usual commands, plus `exit` and the shell's own help text.
+/// Builds the clap definition for lines typed in the shell: `aspen`'s usual commands, plus `exit` and the
+/// shell's own help text.
 fn definition() -> clap::Command {
     let exit = clap::Command::new("exit").alias("quit").about("Leave the shell");
     Cli::command()
@@ -268,14 +274,16 @@ fn definition() -> clap::Command {
         .subcommand(exit)
         .override_usage("COMMAND [OPTIONS]")
         .help_template(HELP.replace("{subcommands}", help::COMMANDS))
-        // Hide the global flags, except `--json`, in each command's help, where they would bury the command's own flags.
+        // Hide the global flags, except `--json`, in each command's help, where they would bury the command's
+        // own flags.
         .mut_args(|flag| {
             let is_hidden = flag.get_id() != "json";
             flag.hide(is_hidden)
         })
 }
 
-/// Returns a short instruction, such as "type the value, then Ctrl-D", if `command` would otherwise wait without printing anything.
+/// Returns a short instruction, such as "type the value, then Ctrl-D", if `command` would otherwise wait
+/// without printing anything.
 fn hint(command: &Command) -> Option<&'static str> {
     match command {
         Command::Watch(_) => Some("watching; press Ctrl-C to stop"),

@@ -1,5 +1,5 @@
-//! Catches the signals that would end or suspend this process, so that the process can first end or suspend the command that it
-//! runs (its job).
+//! Catches the signals that would end or suspend this process, so that the process can first end or suspend
+//! the command that it runs (its job).
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -15,15 +15,17 @@ use tokio::signal::unix::{self, SignalKind};
 const CAUGHT: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2];
 
-/// The caught signals that suspend a process: SIGTSTP for Ctrl-Z, and SIGTTIN for a read from the terminal in the background.
-/// SIGTTOU is not caught, because the write to the terminal that causes it would then be retried forever.
+/// The caught signals that suspend a process: SIGTSTP for Ctrl-Z, and SIGTTIN for a read from the terminal in
+/// the background. SIGTTOU is not caught, because the write to the terminal that causes it would then be
+/// retried forever.
 const SUSPENDING: [Signal; 2] = [Signal::TSTP, Signal::TTIN];
 
 /// A signal that has arrived.
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) signal: Signal,
-    /// Whether the signal was caused by a key press, such as Ctrl-C. If so, the terminal has sent it to the whole process group.
+    /// Whether the signal was caused by a key press, such as Ctrl-C. If so, the terminal has sent it to the
+    /// whole process group.
     pub(super) is_from_keyboard: bool,
     /// Whether the signal's default action is to suspend this process, instead of ending it.
     pub(super) suspends: bool,
@@ -34,8 +36,8 @@ impl Caught {
         ExitStatus::from_raw(self.signal.as_raw()).into()
     }
 
-    /// Kills this process with the caught signal. A process with PID 1, as in a container, cannot kill itself that way. In that
-    /// case, this returns the signal's exit code instead.
+    /// Kills this process with the caught signal. A process with PID 1, as in a container, cannot kill itself
+    /// that way. In that case, this returns the signal's exit code instead.
     pub(super) fn die(self) -> io::Result<crate::Exit> {
         if std::process::id() != 1 {
             signal_hook::low_level::emulate_default_handler(self.signal.as_raw())?;
@@ -43,11 +45,12 @@ impl Caught {
         Ok(self.exit())
     }
 
-    /// Suspends this process with the caught signal, which must be one that [suspends](Self::suspends). Returns when the process
-    /// is resumed.
+    /// Suspends this process with the caught signal, which must be one that [suspends](Self::suspends).
+    /// Returns when the process is resumed.
     ///
-    /// It raises the caught signal again instead of SIGSTOP. This matters if no shell could resume the process, as under `ssh
-    /// -t`. The kernel then ignores SIGTSTP and SIGTTIN, whereas SIGSTOP would suspend the process permanently.
+    /// It raises the caught signal again instead of SIGSTOP. This matters if no shell could resume the
+    /// process, as under `ssh -t`. The kernel then ignores SIGTSTP and SIGTTIN, whereas SIGSTOP would suspend
+    /// the process permanently.
     #[expect(unsafe_code, reason = "no library restores the default action of a signal for a moment")]
     pub(super) fn suspend(self) {
         let signal = native::Signal::try_from(self.signal.as_raw()).expect("only named signals are caught");
@@ -63,13 +66,14 @@ impl Caught {
 pub(super) struct Signals {
     stream: SignalsInfo<WithRawSiginfo>,
     has_caught: bool,
-    /// The caught SIGINT, if the user has pressed Ctrl-C. A SIGINT sent by another process is not stored here.
+    /// The caught SIGINT, if the user has pressed Ctrl-C. A SIGINT sent by another process is not stored
+    /// here.
     pub(super) ctrl_c: Option<Caught>,
 }
 
 impl Signals {
-    /// Begins to catch signals. A signal that is already ignored, such as SIGHUP under `nohup`, stays ignored, both in this
-    /// process and in the commands that it runs.
+    /// Begins to catch signals. A signal that is already ignored, such as SIGHUP under `nohup`, stays
+    /// ignored, both in this process and in the commands that it runs.
     pub(super) fn catch() -> io::Result<Self> {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -86,8 +90,8 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal that would end this process, and returns it. A signal such as Ctrl-Z's suspends the process as
-    /// usual, and the wait continues afterwards. This is cancel-safe.
+    /// Waits for the next signal that would end this process, and returns it. A signal such as Ctrl-Z's
+    /// suspends the process as usual, and the wait continues afterwards. This is cancel-safe.
     pub(super) async fn next(&mut self) -> Caught {
         loop {
             match self.next_of_any_kind().await {
@@ -97,11 +101,13 @@ impl Signals {
         }
     }
 
-    /// Like [`Self::next`], but returns a suspending signal to the caller, instead of suspending this process.
+    /// Like [`Self::next`], but returns a suspending signal to the caller, instead of suspending this
+    /// process.
     pub(super) async fn next_of_any_kind(&mut self) -> Caught {
         let info = self.stream.next().await.expect("nothing closes the stream");
         let signal = Signal::from_named_raw(info.si_signo).expect("only named signals are caught");
-        // `si_code` is positive if the signal comes from the kernel, as it does for a key press, and not from another process.
+        // `si_code` is positive if the signal comes from the kernel, as it does for a key press, and not from
+        // another process.
         let is_from_keyboard = info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal);
         let caught = Caught { signal, is_from_keyboard, suspends: SUSPENDING.contains(&signal) };
         self.has_caught |= !caught.suspends;

@@ -1,5 +1,5 @@
-//! Opens the backup file or backup chain that a command names. A chain is a full backup plus files of later changes. It is
-//! opened as of the time in `--at` or the revision in `--rev`.
+//! Opens the backup file or backup chain that a command names. A chain is a full backup plus files of later
+//! changes. It is opened as of the time in `--at` or the revision in `--rev`.
 
 use std::path::Path;
 use std::time::Instant;
@@ -22,8 +22,8 @@ use crate::output::{Terminal, time_of};
 pub(crate) struct Stored<'a> {
     pub(crate) path: &'a Path,
     pub(crate) access: Access,
-    /// The cluster's current time, if it was read. Otherwise, durations such as `--at 10m` count back from this
-    /// machine's time.
+    /// The cluster's current time, if it was read. Otherwise, durations such as `--at 10m` count back from
+    /// this machine's time.
     cluster_time_ms: Option<u64>,
 }
 
@@ -40,8 +40,8 @@ impl<'a> Stored<'a> {
         Some(Self::new(terminal, args.backup.as_ref()?, &args.source))
     }
 
-    /// Reads the cluster's current time if any of `moments` is relative, such as `--at 10m`. Such a time must count back from
-    /// the cluster's clock, because the times in a backup chain come from that clock.
+    /// Reads the cluster's current time if any of `moments` is relative, such as `--at 10m`. Such a time must
+    /// count back from the cluster's clock, because the times in a backup chain come from that clock.
     pub(crate) async fn use_clock_of(
         &mut self,
         client: &KvClient,
@@ -53,8 +53,9 @@ impl<'a> Stored<'a> {
         let began = Instant::now();
         match client.revision_times(Revision(0), Revision(0)).await {
             Ok(times) => {
-                // Subtract the time that the request took, which can be long if it was retried during an election. Otherwise, a
-                // relative time such as `10m` would name a later moment than the user meant.
+                // Subtract the time that the request took, which can be long if it was retried during an
+                // election. Otherwise, a relative time such as `10m` would name a later moment than the user
+                // meant.
                 let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.cluster_time_ms = Some(times.now_ms.saturating_sub(waited_ms));
             }
@@ -75,8 +76,8 @@ impl<'a> Stored<'a> {
         Target::Time(time_ms)
     }
 
-    /// Returns the revision that the user chose. If `at` is given, this looks up the revision at that time in the backup chain.
-    /// Otherwise it returns `rev`, which may be `None`.
+    /// Returns the revision that the user chose. If `at` is given, this looks up the revision at that time in
+    /// the backup chain. Otherwise it returns `rev`, which may be `None`.
     pub(crate) fn revision(
         &self,
         terminal: &mut Terminal<'_>,
@@ -98,8 +99,8 @@ impl<'a> Stored<'a> {
         Ok(chain::open(self.path, &self.access, target, part, &mut |note| terminal.note(note))?)
     }
 
-    /// Opens the backup as of `rev` or `at`, for reading the keys in `selection`. The entire backup is verified first, so the
-    /// caller may print keys as it reads them, and may stop early.
+    /// Opens the backup as of `rev` or `at`, for reading the keys in `selection`. The entire backup is
+    /// verified first, so the caller may print keys as it reads them, and may stop early.
     pub(crate) fn verified(
         &self,
         terminal: &mut Terminal<'_>,
@@ -113,7 +114,8 @@ impl<'a> Stored<'a> {
     }
 }
 
-/// Appends `--backup` and the user's S3 and decryption flags to the suggested command `words`, so that it reads the same backup.
+/// Appends `--backup` and the user's S3 and decryption flags to the suggested command `words`, so that it
+/// reads the same backup.
 pub(crate) fn with_backup(words: Words, backup: Option<&Path>, source: &SourceArgs) -> Words {
     let words = words
         .flag("--backup", backup)

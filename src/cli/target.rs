@@ -1,10 +1,10 @@
-//! Decides from the flags and the local node's settings where a command connects, which certificates it trusts, and
-//! whether it sends the node's token.
+//! Decides from the flags and the local node's settings where a command connects, which certificates it
+//! trusts, and whether it sends the node's token.
 //!
 //! # Invariants
 //!
-//! The node's token is used only for the node's own port or socket, or for servers whose certificates must come from
-//! the cluster's derived CA. Only a holder of the cluster secret can run such a server.
+//! The node's token is used only for the node's own port or socket, or for servers whose certificates must
+//! come from the cluster's derived CA. Only a holder of the cluster secret can run such a server.
 
 use std::path::PathBuf;
 
@@ -23,8 +23,8 @@ impl Globals {
         TlsFiles { authorities: self.ca_cert.clone(), identity }
     }
 
-    /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is not given, or has
-    /// only that node's address.
+    /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is
+    /// not given, or has only that node's address.
     fn local_node(&self) -> Option<LocalNode> {
         let node = LocalNode::find().unwrap_or_default();
         match &self.addr[..] {
@@ -67,9 +67,9 @@ impl Globals {
         Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
     }
 
-    /// Returns the path of the local node's certificate, if the command is directed at that node. The client then accepts only
-    /// this certificate. Returns `None` if the user gives both an `https://` address and `--ca-cert`, because the node is then
-    /// verified against that CA.
+    /// Returns the path of the local node's certificate, if the command is directed at that node. The client
+    /// then accepts only this certificate. Returns `None` if the user gives both an `https://` address and
+    /// `--ca-cert`, because the node is then verified against that CA.
     fn pinned_certificate(&self) -> Option<PathBuf> {
         self.local_node().filter(|_| !self.is_checked_by_given_ca())?.certificate()
     }
@@ -88,8 +88,8 @@ impl Globals {
     /// Returns the local node's token, if this user can read it and it may be sent to [`Self::addresses`].
     pub(super) fn node_token(&self) -> Option<HttpToken> {
         let node = LocalNode::find().ok()?;
-        // The token would override the user that a client certificate identifies. A unit that was given the secret is
-        // meant to act as the node, and has its certificate only to pass `client_ca`.
+        // The token would override the user that a client certificate identifies. A unit that was given the
+        // secret is meant to act as the node, and has its certificate only to pass `client_ca`.
         if self.cert.is_some() && !node.shares_secret_with_this_unit() {
             return None;
         }

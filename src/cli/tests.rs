@@ -27,8 +27,8 @@ struct Run {
     stderr: String,
 }
 
-/// Runs a command against a fake node. `answer` maps the path and body of each request to a status and a response
-/// body.
+/// Runs a command against a fake node. `answer` maps the path and body of each request to a status and a
+/// response body.
 async fn run_on<F>(answer: F, args: &[&str], stdin: &[u8]) -> Run
 where
     F: Fn(&str, &Json) -> (u16, Json) + Clone + Send + Sync + 'static,

@@ -1,5 +1,5 @@
-//! `aspen ticket`: prints a node's own ticket (its public key and addresses), and manages the join tickets with which new nodes
-//! join the cluster.
+//! `aspen ticket`: prints a node's own ticket (its public key and addresses), and manages the join tickets
+//! with which new nodes join the cluster.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
@@ -35,8 +35,9 @@ pub(super) async fn ticket(
 
 async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), CliError> {
     let made = client.new_ticket(ttl_s, uses).await?;
-    // If the output is redirected to an empty file, as in `aspen ticket new > FILE`, set that file's mode to 0600, because a
-    // node accepts a ticket file only if it is private. A file that already has content, such as a log, keeps its mode.
+    // If the output is redirected to an empty file, as in `aspen ticket new > FILE`, set that file's mode to
+    // 0600, because a node accepts a ticket file only if it is private. A file that already has content, such
+    // as a log, keeps its mode.
     if fs::metadata("/dev/stdout").is_ok_and(|file| file.is_file() && file.len() == 0) {
         rustix::fs::fchmod(io::stdout(), Mode::RUSR | Mode::WUSR).ok();
     }
@@ -55,7 +56,8 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliE
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let row = |ticket: &OutstandingTicket| {
         let left = Duration::from_millis(ticket.expires_at_ms).saturating_sub(now);
-        // The list can include an expired ticket: it stays listed as long as a node that has already used it can still finish joining.
+        // The list can include an expired ticket: it stays listed as long as a node that has already used it
+        // can still finish joining.
         let expires = if left.is_zero() { "expired".to_owned() } else { format!("in {}", human(left)) };
         vec![ticket.id.to_string(), ticket.uses_left.to_string(), expires]
     };

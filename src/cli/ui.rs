@@ -17,8 +17,8 @@ use super::client_of;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
-/// How long to watch a launched browser for an early failure. If it is still running after this time, it counts as started. A
-/// browser that finds no display exits sooner.
+/// How long to watch a launched browser for an early failure. If it is still running after this time, it
+/// counts as started. A browser that finds no display exits sooner.
 const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
@@ -42,8 +42,8 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// Queries all configured addresses concurrently, and returns the address of the first healthy member. If none is healthy,
-/// returns any member that responded, because its console can show what is wrong.
+/// Queries all configured addresses concurrently, and returns the address of the first healthy member. If
+/// none is healthy, returns any member that responded, because its console can show what is wrong.
 async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, CliError> {
     let mut answers = FuturesUnordered::new();
     for address in globals.addresses() {
@@ -63,7 +63,8 @@ async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, Cl
     answering.ok_or_else(|| failure.expect("there is at least one address").into())
 }
 
-/// Opens `url` in a browser. Tries each command in the colon-separated list `$BROWSER`, and then the desktop's default browser.
+/// Opens `url` in a browser. Tries each command in the colon-separated list `$BROWSER`, and then the
+/// desktop's default browser.
 async fn open(url: &str) -> Result<(), String> {
     let variable = |name| env::var(name).unwrap_or_default();
     let mut browsers: Vec<_> = variable("BROWSER").split(':').filter_map(shlex::split).collect();
@@ -86,7 +87,8 @@ async fn start(program: &str, arguments: &[String], url: &str) -> io::Result<()>
     if !arguments.iter().any(|argument| argument.contains("%s")) {
         command.arg(url);
     }
-    // Start the browser in its own process group. It outlives this command, and must not get a later Ctrl-C from this terminal.
+    // Start the browser in its own process group. It outlives this command, and must not get a later Ctrl-C
+    // from this terminal.
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match tokio::time::timeout(BROWSER_START_TIMEOUT, command.spawn()?.wait()).await {
         Ok(Ok(status)) if !status.success() => Err(io::Error::other(status.to_string())),

@@ -1,5 +1,5 @@
-//! `aspen undo`: finds the keys that the given revisions changed, and what those keys held before. [`aspen_backup::undo`] then
-//! writes the old values back.
+//! `aspen undo`: finds the keys that the given revisions changed, and what those keys held before.
+//! [`aspen_backup::undo`] then writes the old values back.
 
 use std::path::Path;
 
@@ -43,8 +43,8 @@ pub(super) async fn run(
 
 async fn plan(client: &KvClient, terminal: &mut Terminal<'_>, args: &UndoArgs) -> Result<Plan, CliError> {
     let selectors = args.keys.selectors();
-    // Refuse a selector that matches all keys. An empty prefix may come from an unset shell variable, and would undo the writes
-    // of all clients.
+    // Refuse a selector that matches all keys. An empty prefix may come from an unset shell variable, and
+    // would undo the writes of all clients.
     if selectors.iter().any(Selector::is_blank) {
         return Err(CliError::UndoOfEmptyPrefix);
     }
@@ -93,8 +93,9 @@ fn read_chain(
     let part = Part::Keys(&|key| selection.contains(key));
     let source = stored.open(terminal, Some(args.revisions.before().0), None, part)?;
     let before = Rows::of_backup(&source, selection.clone())?;
-    // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer to different changes,
-    // because it is from another cluster, or from before a recovery gave this cluster a new ID.
+    // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer to
+    // different changes, because it is from another cluster, or from before a recovery gave this cluster a
+    // new ID.
     if before.cluster_id != client.cluster_id() {
         return Err(CliError::ForeignChain { path: path.to_owned() });
     }
@@ -104,8 +105,8 @@ fn read_chain(
     Ok((before, changes))
 }
 
-/// Adapts an error's advice to `aspen undo`. Some errors are shared with other commands, and their usual advice does not fit the
-/// flags of `aspen undo`.
+/// Adapts an error's advice to `aspen undo`. Some errors are shared with other commands, and their usual
+/// advice does not fit the flags of `aspen undo`.
 fn explain(error: CliError) -> CliError {
     let action = match &error {
         CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,

@@ -1,5 +1,5 @@
-//! `aspen upgrade finalize`, which raises the cluster version. This module also builds the lines about a pending upgrade that
-//! `aspen status` prints.
+//! `aspen upgrade finalize`, which raises the cluster version. This module also builds the lines about a
+//! pending upgrade that `aspen status` prints.
 
 use aspen_client::KvClient;
 use aspen_model::{ClusterStatus, PendingUpgrade};
@@ -43,8 +43,8 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
     lines
 }
 
-/// Builds the status line about a pending upgrade if the queried node is older than release 0.1.3. Such a node reports only the
-/// cluster version that each member supports, so the line is derived from those.
+/// Builds the status line about a pending upgrade if the queried node is older than release 0.1.3. Such a
+/// node reports only the cluster version that each member supports, so the line is derived from those.
 fn line_of_older_node(status: &ClusterStatus) -> Option<String> {
     let next = status.members.iter().filter_map(|member| member.supports_version).max();
     let next = next.filter(|next| Some(*next) > status.cluster_version)?;

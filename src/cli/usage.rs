@@ -1,7 +1,7 @@
 //! Parses this process's command line, and reports usage errors.
 //!
-//! An error message may quote an argument that was typed in the wrong place. Join tickets and the passwords in addresses are
-//! hidden in it, because they are secrets.
+//! An error message may quote an argument that was typed in the wrong place. Join tickets and the passwords
+//! in addresses are hidden in it, because they are secrets.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -22,8 +22,8 @@ pub fn parse<P: Parser>() -> P {
     parse_or_exit(print)
 }
 
-/// Like [`parse`], for the `aspen` binary. If the rejected command line has the syntax of `etcdctl`, the error includes a hint
-/// with the command to use instead.
+/// Like [`parse`], for the `aspen` binary. If the rejected command line has the syntax of `etcdctl`, the
+/// error includes a hint with the command to use instead.
 pub fn parse_with_hints() -> Cli {
     parse_or_exit(print_with_hint)
 }
@@ -35,8 +35,8 @@ fn parse_or_exit<P: Parser>(report: fn(&clap::Error, &[OsString])) -> P {
     })
 }
 
-/// Prints clap's help or error. If the arguments use `etcdctl`'s syntax, the error ends with a hint about the equivalent
-/// command. The hint replaces clap's own tips, which would conflict with it.
+/// Prints clap's help or error. If the arguments use `etcdctl`'s syntax, the error ends with a hint about the
+/// equivalent command. The hint replaces clap's own tips, which would conflict with it.
 pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
     let Some(hint) = error.use_stderr().then(|| etcdctl::hint(arguments)).flatten() else {
         return print(error, arguments);
@@ -47,8 +47,8 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
         .ok();
 }
 
-/// Prints clap's help or usage error, with any passwords and join tickets in the error hidden. An error has no colours if the
-/// arguments include `--json`.
+/// Prints clap's help or usage error, with any passwords and join tickets in the error hidden. An error has
+/// no colours if the arguments include `--json`.
 fn print(error: &clap::Error, arguments: &[OsString]) {
     if error.kind() == ErrorKind::DisplayHelp {
         return print_help(&mut io::stdout(), &error.to_string(), Colours::out);
@@ -57,8 +57,8 @@ fn print(error: &clap::Error, arguments: &[OsString]) {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return print_help(&mut io::stderr(), &shown, Colours::err);
     }
-    // clap's coloured output would show the quoted values as they are, including escape sequences. So print the sanitised plain
-    // text instead if anything has to be hidden or escaped.
+    // clap's coloured output would show the quoted values as they are, including escape sequences. So print
+    // the sanitised plain text instead if anything has to be hidden or escaped.
     let is_changed =
         shown != error.to_string() || quoted(error).any(|value| value.contains(printable::needs_escape));
     if error.use_stderr() && (is_changed || arguments.iter().any(|word| word == "--json")) {
@@ -79,10 +79,12 @@ fn print_help(stream: &mut dyn Write, text: &str, paint: fn(Colours, Style, &str
     }
 }
 
-/// Returns the text of clap's `error` as it is safe to print: with control characters escaped and passwords hidden.
+/// Returns the text of clap's `error` as it is safe to print: with control characters escaped and passwords
+/// hidden.
 fn shown(error: &clap::Error, arguments: &[OsString]) -> String {
-    // Search the complete arguments for passwords too, and not only the values that clap quotes. From a comma-separated list,
-    // clap quotes only the refused item. That item may be a fragment of a password, and not recognisable on its own.
+    // Search the complete arguments for passwords too, and not only the values that clap quotes. From a
+    // comma-separated list, clap quotes only the refused item. That item may be a fragment of a password, and
+    // not recognisable on its own.
     let given = arguments.iter().cloned().chain(env::var_os("ASPEN_ADDR"));
     let text = given.fold(error.to_string(), |text, given| {
         printable::without_passwords_of(&text, &given.to_string_lossy())

@@ -102,8 +102,9 @@ pub(super) async fn auth(
     Ok(Exit::Done)
 }
 
-/// Returns the permissions of `role`. For the role root, it returns read and write access to all keys without asking the
-/// cluster. That role always has full access, even if it has other stored permissions or was never created.
+/// Returns the permissions of `role`. For the role root, it returns read and write access to all keys without
+/// asking the cluster. That role always has full access, even if it has other stored permissions or was never
+/// created.
 async fn permissions(client: &KvClient, role: &str) -> Result<Vec<Permission>, CliError> {
     if role != ROOT {
         return Ok(client.permissions_of(role).await?);

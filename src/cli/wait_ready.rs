@@ -1,7 +1,7 @@
 //! `aspen wait-ready`: polls a node until it is ready.
 //!
-//! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Other nodes, and nodes whose
-//! address the user gives, are polled at `/readyz`.
+//! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Other nodes,
+//! and nodes whose address the user gives, are polled at `/readyz`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,8 @@ use super::output::Terminal;
 /// The Unix socket on which a node that runs as the systemd unit reports whether it is ready.
 const UNIT_SOCKET: &str = "/run/aspen/ready.sock";
 
-/// Default time that `aspen wait-ready` waits for the node. It equals the time that a new node is allowed for joining its cluster.
+/// Default time that `aspen wait-ready` waits for the node. It equals the time that a new node is allowed for
+/// joining its cluster.
 const WAIT_DEFAULT_S: u64 = 60;
 
 /// Pause between two polls.
@@ -35,12 +36,12 @@ const POLL_INTERVAL_MS: u64 = 200;
 /// Timeout of one poll. It is longer than the node's own timeout for a read.
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
-/// Timeout of the health request that asks a node why it is not ready, after `/readyz` has failed. It can be short, because the
-/// node answers from memory.
+/// Timeout of the health request that asks a node why it is not ready, after `/readyz` has failed. It can be
+/// short, because the node answers from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
 
-/// Maximum size of the response that is read from the readiness socket. It is enough, because the reason why a node is not ready
-/// contains at most one message per member.
+/// Maximum size of the response that is read from the readiness socket. It is enough, because the reason why
+/// a node is not ready contains at most one message per member.
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn run(
@@ -82,8 +83,8 @@ pub(super) async fn run(
         return Err(CliError::NotReady { within, reason });
     }
     if globals.cluster_id.is_some() {
-        // Send one request through `client`, so that it saves the `--cluster-id` value for later commands. The client saves an
-        // ID only after that cluster has answered one of its requests.
+        // Send one request through `client`, so that it saves the `--cluster-id` value for later commands.
+        // The client saves an ID only after that cluster has answered one of its requests.
         client.health().await.ok();
     }
     terminal.line(if globals.json { r#"{"ready":true}"# } else { "the node is ready" })?;

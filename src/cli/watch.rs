@@ -20,26 +20,28 @@ use super::outage::Outage;
 use super::output::{Encoded, Leased, Terminal, cell, readable};
 use super::signals::Signals;
 
-/// Largest key or value that is passed to the user's command in an environment variable. Linux limits a variable to 128 KiB,
-/// including its name.
+/// Largest key or value that is passed to the user's command in an environment variable. Linux limits a
+/// variable to 128 KiB, including its name.
 const VARIABLE_MAX_BYTES: usize = 127 * 1024;
 
-/// With `--sync`, the command runs once after each burst of changes. A burst ends when no key has changed for this time.
+/// With `--sync`, the command runs once after each burst of changes. A burst ends when no key has changed for
+/// this time.
 const BURST_QUIET: Duration = Duration::from_millis(200);
 
-/// With `--sync`, the longest wait for a burst of changes to end before the command runs anyway. Without this limit, keys that
-/// change constantly would keep it from ever running.
+/// With `--sync`, the longest wait for a burst of changes to end before the command runs anyway. Without this
+/// limit, keys that change constantly would keep it from ever running.
 const BURST_MAX: Duration = Duration::from_secs(2);
 
 /// With `--sync`, a failed command is run again after this time, or sooner if a watched key changes.
 const FAILED_RETRY: Duration = Duration::from_secs(5);
 
-/// Interval at which `--sync` reads the cluster's revision, to check that its watch keeps up. The watch counts as lagging if it
-/// has not reached a revision one interval after that revision was read. An idle watch advances only with progress
-/// notifications, so the interval is longer than the 5 s between them.
+/// Interval at which `--sync` reads the cluster's revision, to check that its watch keeps up. The watch
+/// counts as lagging if it has not reached a revision one interval after that revision was read. An idle
+/// watch advances only with progress notifications, so the interval is longer than the 5 s between them.
 const LAG_MAX: Duration = Duration::from_secs(7);
 
-/// One line of `aspen watch --json`: the changes of one revision. It is a [`ChangesForm`] that also shows lease IDs in hexadecimal.
+/// One line of `aspen watch --json`: the changes of one revision. It is a [`ChangesForm`] that also shows
+/// lease IDs in hexadecimal.
 #[derive(Serialize)]
 struct Line {
     revision: u64,
@@ -57,7 +59,8 @@ impl Line {
     fn new(Changes { revision, events }: &Changes, encoding: Encoding) -> Result<Self, FormError> {
         let ChangesForm { revision, changes } = ChangesForm::new(*revision, events, encoding)?;
         let leases = events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.lease.cast_unsigned()));
-        // Omit each change's previous value from the output, because this watch does not request previous values.
+        // Omit each change's previous value from the output, because this watch does not request previous
+        // values.
         let changes = changes.into_iter().zip(leases).map(|(change, lease)| match change {
             ChangeForm::Put { kv, .. } => Change::Put(Leased::new(kv, lease)),
             ChangeForm::Delete { key, .. } => Change::Delete { key },
@@ -66,8 +69,8 @@ impl Line {
     }
 }
 
-/// Runs `aspen watch`: prints the changes to the watched keys, or runs the user's command for them. Continues until the watch is
-/// interrupted or fails.
+/// Runs `aspen watch`: prints the changes to the watched keys, or runs the user's command for them. Continues
+/// until the watch is interrupted or fails.
 pub(super) async fn watch(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -90,7 +93,8 @@ pub(super) async fn watch(
         exit = async { if args.sync { watcher.sync().await } else { watcher.follow().await } } => return exit,
     };
     if let Some(job) = &mut watcher.job {
-        // Ignore a failure to signal a process here. It is reported below if that process is still running by then.
+        // Ignore a failure to signal a process here. It is reported below if that process is still running by
+        // then.
         job.forward(caught).await.ok();
         timeout(STOP_TIMEOUT, job.wait()).await.ok();
         if let Err(denied) = job.end_by(Instant::now() + STOP_TIMEOUT).await {
@@ -98,8 +102,8 @@ pub(super) async fn watch(
             return Ok(Exit::Unavailable);
         }
     }
-    // Die by the caught signal, so that a shell or systemd sees that the signal ended this process. They would count an exit
-    // code as a failure.
+    // Die by the caught signal, so that a shell or systemd sees that the signal ended this process. They
+    // would count an exit code as a failure.
     Ok(caught.die()?)
 }
 
@@ -115,14 +119,14 @@ struct Watcher<'a, 't> {
 }
 
 impl Watcher<'_, '_> {
-    /// Implements `aspen watch` without `--sync`: prints each change to the watched keys, or runs the user's command for it.
-    /// With `--per-revision`, the command runs only for the last change of each revision.
+    /// Implements `aspen watch` without `--sync`: prints each change to the watched keys, or runs the user's
+    /// command for it. With `--per-revision`, the command runs only for the last change of each revision.
     async fn follow(&mut self) -> Result<Exit, CliError> {
         let args = self.args;
         let mut from = args.from.map(Revision);
         if args.initial {
-            // The watch starts right after the revision of this read, so it misses no change that is made while the initial
-            // command runs.
+            // The watch starts right after the revision of this read, so it misses no change that is made
+            // while the initial command runs.
             let (kv, revision) = self.read().await?;
             from = Some(revision.next());
             let exit = self.run("start", kv.as_ref(), revision).await?;
@@ -133,8 +137,8 @@ impl Watcher<'_, '_> {
         let mut watch = self.client.watch(&self.range, from)?;
         loop {
             let changes = match watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)).await {
-                // Retry after an error only if some node has answered, now or earlier. If none ever has, the address is probably
-                // wrong, so fail.
+                // Retry after an error only if some node has answered, now or earlier. If none ever has, the
+                // address is probably wrong, so fail.
                 Err(error)
                     if args.initial || watch.has_begun() || matches!(error, ClientError::Refused { .. }) =>
                 {
@@ -161,8 +165,8 @@ impl Watcher<'_, '_> {
         }
     }
 
-    /// Implements `--sync`: runs the user's command once at the start, and again after each burst of changes to the watched
-    /// keys. A failed run is repeated, unless `--exit-on-failure` is set.
+    /// Implements `--sync`: runs the user's command once at the start, and again after each burst of changes
+    /// to the watched keys. A failed run is repeated, unless `--exit-on-failure` is set.
     async fn sync(&mut self) -> Result<Exit, CliError> {
         let mut kind = "start";
         loop {
@@ -182,9 +186,9 @@ impl Watcher<'_, '_> {
         }
     }
 
-    /// Waits for a change to the watched keys after `revision`, and then for that burst of changes to end. Returns early if
-    /// changes may have been missed: after a compaction, a restore or a rollback, or if the member that serves the watch lags
-    /// behind the cluster.
+    /// Waits for a change to the watched keys after `revision`, and then for that burst of changes to end.
+    /// Returns early if changes may have been missed: after a compaction, a restore or a rollback, or if the
+    /// member that serves the watch lags behind the cluster.
     async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
         let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
         let mut due = revision;
@@ -210,8 +214,8 @@ impl Watcher<'_, '_> {
         Ok(())
     }
 
-    /// Reads the cluster's current revision. If a single key is watched instead of a range, also returns that key with its
-    /// value, if it exists.
+    /// Reads the cluster's current revision. If a single key is watched instead of a range, also returns that
+    /// key with its value, if it exists.
     async fn read(&self) -> Result<(Option<KeyValue>, Revision), ClientError> {
         let is_key = self.range.is_key();
         let read =
@@ -219,8 +223,8 @@ impl Watcher<'_, '_> {
         Ok((read.range.kvs.into_iter().next().filter(|_| is_key), read.revision))
     }
 
-    /// Runs the user's command once, with the event described in `ASPEN_*` environment variables. Waits for it to exit, prints a
-    /// note if it failed, and returns its exit code.
+    /// Runs the user's command once, with the event described in `ASPEN_*` environment variables. Waits for
+    /// it to exit, prints a note if it failed, and returns its exit code.
     async fn run(&mut self, kind: &str, kv: Option<&KeyValue>, revision: Revision) -> Result<Exit, CliError> {
         let (program, arguments) = self.args.command.split_first().expect("the caller has a command");
         let mut command = Command::new(program);
@@ -249,8 +253,9 @@ impl Watcher<'_, '_> {
     }
 }
 
-/// Sleeps for [`LAG_MAX`], and then reads the cluster's current revision. The result is current even on a member that lags,
-/// because such a member asks the leader. A failed read is silently retried, because the watch already reports outages.
+/// Sleeps for [`LAG_MAX`], and then reads the cluster's current revision. The result is current even on a
+/// member that lags, because such a member asks the leader. A failed read is silently retried, because the
+/// watch already reports outages.
 async fn poll_revision(client: &KvClient, range: &KeyRange) -> Revision {
     // The request reads a watched key, because the client may have no permission for other keys.
     let request = RangeRequest { keys_only: true, ..RangeRequest::get(range.key.clone()) };

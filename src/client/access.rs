@@ -26,8 +26,8 @@ fn quoted_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::E
 }
 
 impl KvClient {
-    /// Registers a new client with the cluster. Returns the credential that the new client needs, if any: a bearer token, or a
-    /// ticket with which it registers its public key.
+    /// Registers a new client with the cluster. Returns the credential that the new client needs, if any: a
+    /// bearer token, or a ticket with which it registers its public key.
     ///
     /// # Errors
     ///
@@ -55,12 +55,12 @@ impl KvClient {
         self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 
-    /// Reads the auth revision: a number that rises whenever users, roles or clients change, or authentication is enabled or
-    /// disabled. The read is linearizable.
+    /// Reads the auth revision: a number that rises whenever users, roles or clients change, or
+    /// authentication is enabled or disabled. The read is linearizable.
     ///
     /// # Errors
-    /// See [`ClientError`]. This call uses a route of etcd's API, whose errors have another format. So a refusal is returned as
-    /// [`ClientError::NotUnderstood`] with its HTTP status.
+    /// See [`ClientError`]. This call uses a route of etcd's API, whose errors have another format. So a
+    /// refusal is returned as [`ClientError::NotUnderstood`] with its HTTP status.
     pub async fn auth_revision(&self) -> Result<u64, ClientError> {
         let body = Bytes::from_static(b"{}");
         let call = self.call(Method::POST, "/v3/auth/status", body, Repeat::Concurrently);

@@ -17,13 +17,13 @@ const DEFAULT_PORT: u16 = 4600;
 /// Longest part of a host name between two dots (RFC 1035).
 const LABEL_MAX_BYTES: usize = 63;
 
-/// The address of a member's HTTP API: `https://host:port`, `http://host:port`, `host:port`, or `unix:///path`.
-/// Without `:port`, the port is 4600.
+/// The address of a member's HTTP API: `https://host:port`, `http://host:port`, `host:port`, or
+/// `unix:///path`. Without `:port`, the port is 4600.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     has_tls: bool,
-    /// The host and port. For a Unix socket, this is the socket's path, hex-encoded. That makes the path part of the URI, which
-    /// the HTTP client uses as the key of its connection pool.
+    /// The host and port. For a Unix socket, this is the socket's path, hex-encoded. That makes the path part
+    /// of the URI, which the HTTP client uses as the key of its connection pool.
     authority: Authority,
     pub(crate) is_unix: bool,
 }
@@ -71,7 +71,8 @@ impl FromStr for Address {
 /// It also returns `None` for two kinds of host, which the caller then refuses for lack of a port:
 ///
 /// - A bare number, which was probably meant as a port.
-/// - A word that is too long for a host name. It may be a secret ticket, which must not be sent to a DNS server.
+/// - A word that is too long for a host name. It may be a secret ticket, which must not be sent to a DNS
+///   server.
 fn with_default_port(authority: &Authority) -> Option<Authority> {
     let host = authority.host();
     let is_number = host.bytes().all(|byte| byte.is_ascii_digit());
@@ -82,8 +83,8 @@ fn with_default_port(authority: &Authority) -> Option<Authority> {
     format!("{host}:{DEFAULT_PORT}").parse().ok()
 }
 
-/// Returns the path of an address of the form `unix://PATH` or `unix:PATH`. Returns `None` for `unix:4600` and
-/// `unix:password@host`, in which `unix` is a host name or a user name.
+/// Returns the path of an address of the form `unix://PATH` or `unix:PATH`. Returns `None` for `unix:4600`
+/// and `unix:password@host`, in which `unix` is a host name or a user name.
 fn given_socket_path(address: &str) -> Option<&str> {
     let rest = address.strip_prefix("unix:")?;
     let is_port = rest.trim_end_matches('/').parse::<u64>().is_ok();
@@ -125,8 +126,8 @@ impl Address {
         self.authority.as_str()
     }
 
-    /// The value for a request's `Host` header: the host and port, or `localhost` for a Unix socket. A node refuses host names
-    /// that it does not know, even on a Unix socket.
+    /// The value for a request's `Host` header: the host and port, or `localhost` for a Unix socket. A node
+    /// refuses host names that it does not know, even on a Unix socket.
     pub fn host_header(&self) -> &str {
         if self.is_unix { "localhost" } else { self.authority() }
     }
@@ -171,7 +172,8 @@ impl Address {
 /// The member addresses to which a client sends its requests. The address that answered last is tried first.
 ///
 /// # Invariants
-/// It holds the configured addresses, and at most one more: an address that a node has reported as the leader's.
+/// It holds the configured addresses, and at most one more: an address that a node has reported as the
+/// leader's.
 #[derive(Debug)]
 pub(super) struct Targets {
     given: Vec<Address>,
@@ -187,8 +189,8 @@ impl Targets {
     /// All addresses in the order to try them.
     pub(super) fn in_order(&self) -> Vec<Address> {
         let preferred = self.preferred().clone();
-        // The other addresses follow in the configured order, starting after the preferred one and wrapping around. So clients
-        // that preferred different members also fall back to different members.
+        // The other addresses follow in the configured order, starting after the preferred one and wrapping
+        // around. So clients that preferred different members also fall back to different members.
         let at = self.given.iter().position(|address| *address == preferred);
         let start = at.map_or(0, |at| at + 1);
         let (before, after) = self.given.split_at(start);
@@ -204,8 +206,8 @@ impl Targets {
         }
     }
 
-    /// Records that `address` has failed. If it was the preferred address, the next configured one becomes preferred, so later
-    /// requests try that first.
+    /// Records that `address` has failed. If it was the preferred address, the next configured one becomes
+    /// preferred, so later requests try that first.
     pub(super) fn avoid(&self, address: &Address) {
         let mut preferred = self.preferred();
         if *preferred == *address {
@@ -220,12 +222,13 @@ impl Targets {
     }
 }
 
-/// Decides whether to follow a leader hint: the node at `from` has reported that the leader listens at `http_addr`. Returns the
-/// address to use, or `None` if the hint is unsafe. These hints are not followed:
+/// Decides whether to follow a leader hint: the node at `from` has reported that the leader listens at
+/// `http_addr`. Returns the address to use, or `None` if the hint is unsafe. These hints are not followed:
 ///
-/// - An unspecified address, or a loopback address that another machine reports. It would lead to this machine, and the client's
-///   token would go to whatever listens here.
-/// - A hint to another machine, if `from` is a loopback port without TLS. The client then cannot tell whether the network needs TLS.
+/// - An unspecified address, or a loopback address that another machine reports. It would lead to this
+///   machine, and the client's token would go to whatever listens here.
+/// - A hint to another machine, if `from` is a loopback port without TLS. The client then cannot tell whether
+///   the network needs TLS.
 /// - Any hint, if `from` is a Unix socket. Here too, the client cannot tell whether TLS is needed.
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
     let ip = http_addr.ip().to_canonical();

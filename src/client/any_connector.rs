@@ -31,8 +31,8 @@ type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn AnyStream>, BoxError>>
 pub struct AnyConnector(pub Connector);
 
 impl AnyConnector {
-    /// Opens one connection to `uri`, which comes from [`Address::uri`](crate::Address::uri). The handshake has no timeout, so
-    /// the caller must set one.
+    /// Opens one connection to `uri`, which comes from [`Address::uri`](crate::Address::uri). The handshake
+    /// has no timeout, so the caller must set one.
     pub fn open(&self, uri: Uri) -> Opening {
         let Connector(tcp) = self.0.clone();
         Box::pin(async move {

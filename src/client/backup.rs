@@ -17,15 +17,16 @@ use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 /// Timeout for the next chunk of a backup. A node with a slow disk may pause for a long time.
 const CHUNK_TIMEOUT_MS: u64 = 30_000;
 
-/// Length of each of the short timers that together make up `CHUNK_TIMEOUT_MS`. If this process is suspended, for example by
-/// Ctrl-Z, only the current timer expires, and not the whole timeout.
+/// Length of each of the short timers that together make up `CHUNK_TIMEOUT_MS`. If this process is suspended,
+/// for example by Ctrl-Z, only the current timer expires, and not the whole timeout.
 const WAIT_STEP_MS: u64 = 1_000;
 
-/// Timeout of the request that reports a backup chain's progress to the cluster. It can be short, because a node answers within
-/// a second, and the next report follows a few seconds later.
+/// Timeout of the request that reports a backup chain's progress to the cluster. It can be short, because a
+/// node answers within a second, and the next report follows a few seconds later.
 const PROGRESS_TIMEOUT_MS: u64 = 1_500;
 
-/// The bytes of a backup, as a node streams them. The caller must decode them to verify that the backup is complete.
+/// The bytes of a backup, as a node streams them. The caller must decode them to verify that the backup is
+/// complete.
 #[derive(Debug)]
 pub struct BackupBody {
     address: Address,
@@ -55,11 +56,11 @@ impl KvClient {
         self.open_backup("/backup?format=3").await
     }
 
-    /// Requests a backup of the keys as of an earlier `revision`, and returns the stream of its bytes. The leases, users and
-    /// roles in the backup are the current ones.
+    /// Requests a backup of the keys as of an earlier `revision`, and returns the stream of its bytes. The
+    /// leases, users and roles in the backup are the current ones.
     ///
-    /// If a key's lease has ended since `revision`, the backup gives that lease a TTL of 60 s. A node of release 0.1.3 omits
-    /// such keys instead.
+    /// If a key's lease has ended since `revision`, the backup gives that lease a TTL of 60 s. A node of
+    /// release 0.1.3 omits such keys instead.
     ///
     /// # Errors
     ///
@@ -68,8 +69,8 @@ impl KvClient {
         self.open_backup(&format!("/backup/at?revision={revision}")).await
     }
 
-    /// Requests a backup in `format`, and returns the stream of its bytes. With a `revision`, it has the same contents as
-    /// [`Self::backup_at`], and otherwise the same as [`Self::backup`].
+    /// Requests a backup in `format`, and returns the stream of its bytes. With a `revision`, it has the same
+    /// contents as [`Self::backup_at`], and otherwise the same as [`Self::backup`].
     ///
     /// # Errors
     ///
@@ -87,8 +88,8 @@ impl KvClient {
         };
         let Some(revision) = revision else { return self.open_backup(&format!("/backup?{query}")).await };
         match self.open_backup(&format!("/backup/at?revision={revision}&{query}")).await {
-            // A node of release 0.1.3 refuses the format parameters on `/backup/at`, because it does not know them. Retry
-            // without them.
+            // A node of release 0.1.3 refuses the format parameters on `/backup/at`, because it does not know
+            // them. Retry without them.
             Err(error) if format == BackupFormat::Automatic && error.code() == "bad_request" => {
                 self.backup_at(revision).await
             }
@@ -103,8 +104,8 @@ impl KvClient {
         Ok(BackupBody { address, body })
     }
 
-    /// Tells the cluster that a backup has been stored at `location`. The cluster records this in its audit log and in its
-    /// last-backup metric.
+    /// Tells the cluster that a backup has been stored at `location`. The cluster records this in its audit
+    /// log and in its last-backup metric.
     ///
     /// # Errors
     ///
@@ -115,8 +116,8 @@ impl KvClient {
         self.send::<IgnoredAny>(call).await.map(drop)
     }
 
-    /// Reads the cluster's catalog: its leases, users, roles and clients. `known` is the checksum of a catalog that the caller
-    /// already has. If it still matches, the reply omits the catalog.
+    /// Reads the cluster's catalog: its leases, users, roles and clients. `known` is the checksum of a
+    /// catalog that the caller already has. If it still matches, the reply omits the catalog.
     ///
     /// # Errors
     ///
@@ -126,8 +127,8 @@ impl KvClient {
         self.get_json(format!("/backup/catalog{query}")).await
     }
 
-    /// Reports to the cluster how far a backup chain lags behind it. `behind` is the age of the newest state that the chain can
-    /// restore. The cluster shows this lag in its status and metrics.
+    /// Reports to the cluster how far a backup chain lags behind it. `behind` is the age of the newest state
+    /// that the chain can restore. The cluster shows this lag in its status and metrics.
     ///
     /// # Errors
     ///
@@ -151,9 +152,9 @@ impl KvClient {
         Ok(reply)
     }
 
-    /// Like `restore_step`, but the reply may also include a report. The report says whether the source's revision numbers were
-    /// kept, and how many users, roles and clients were added. Only two steps can have one: `Commit`, and `Mirror`, which copies
-    /// the source's later changes after an import.
+    /// Like `restore_step`, but the reply may also include a report. The report says whether the source's
+    /// revision numbers were kept, and how many users, roles and clients were added. Only two steps can have
+    /// one: `Commit`, and `Mirror`, which copies the source's later changes after an import.
     ///
     /// # Errors
     ///
@@ -180,8 +181,8 @@ impl KvClient {
 }
 
 impl BackupBody {
-    /// Name of the HTTP trailer in which a node says why a backup failed while streaming. A client asks for the trailer by
-    /// sending a request header with the same name.
+    /// Name of the HTTP trailer in which a node says why a backup failed while streaming. A client asks for
+    /// the trailer by sending a request header with the same name.
     pub const ERROR_TRAILER: &str = "aspen-error";
 
     /// The address of the node that sends the backup.
@@ -189,7 +190,8 @@ impl BackupBody {
         &self.address
     }
 
-    /// Returns the next chunk, or `None` at the end of the backup. It waits at most `CHUNK_TIMEOUT_MS` for a chunk.
+    /// Returns the next chunk, or `None` at the end of the backup. It waits at most `CHUNK_TIMEOUT_MS` for a
+    /// chunk.
     ///
     /// # Errors
     /// [`ClientError::BrokenOff`].
@@ -214,9 +216,9 @@ impl BackupBody {
     }
 }
 
-/// Waits for `work`, or returns `None` after `timeout_ms`. Time during which this process is suspended barely counts, because
-/// the wait consists of many short timers. One long timer would expire during the suspension, before the connection could read
-/// the data that has arrived meanwhile.
+/// Waits for `work`, or returns `None` after `timeout_ms`. Time during which this process is suspended barely
+/// counts, because the wait consists of many short timers. One long timer would expire during the suspension,
+/// before the connection could read the data that has arrived meanwhile.
 async fn within_running_time<T>(timeout_ms: u64, work: impl Future<Output = T>) -> Option<T> {
     let mut work = std::pin::pin!(work);
     for _ in 0..timeout_ms / WAIT_STEP_MS {

@@ -1,6 +1,7 @@
 //! Client calls for the cluster's status, membership and peers.
 //!
-//! A request that bootstraps or changes a cluster is retried only if it is certain that no node has started to execute it.
+//! A request that bootstraps or changes a cluster is retried only if it is certain that no node has started
+//! to execute it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use super::gateway::Subject;
 use super::request::{Call, Deadline, Path, Repeat};
 use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
-/// Timeout for one node to report its view of the cluster. It is short, so that a node that hangs leaves time to ask
-/// the others.
+/// Timeout for one node to report its view of the cluster. It is short, so that a node that hangs leaves time
+/// to ask the others.
 const NODE_VIEW_ATTEMPT_TIMEOUT_MS: u64 = 2_000;
 
 impl KvClient {
@@ -35,7 +36,8 @@ impl KvClient {
         self.get_node_view("/cluster", None).await
     }
 
-    /// Returns the cluster's status as the answering node sees it, plus each member's report on its own state.
+    /// Returns the cluster's status as the answering node sees it, plus each member's report on its own
+    /// state.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -67,7 +69,8 @@ impl KvClient {
         self.get_node_view("/doctor", None).await
     }
 
-    /// Reports whether the answering node serves requests. An unhealthy node's report is a result, not an error.
+    /// Reports whether the answering node serves requests. An unhealthy node's report is a result, not an
+    /// error.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -105,7 +108,8 @@ impl KvClient {
         self.get_json("/peers").await
     }
 
-    /// Adds nodes to the answering node's list of peers. Each of `tickets` holds one node's public key and addresses.
+    /// Adds nodes to the answering node's list of peers. Each of `tickets` holds one node's public key and
+    /// addresses.
     ///
     /// # Errors
     ///
@@ -121,8 +125,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn remove_peer(&self, node_id: NodeId) -> Result<PeersForm, ClientError> {
-        // Do not retry after an attempt that may have taken effect. If it did, the retry would be refused, because the node no
-        // longer knows the peer.
+        // Do not retry after an attempt that may have taken effect. If it did, the retry would be refused,
+        // because the node no longer knows the peer.
         let call = self.call(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never);
         self.send(Call { effect: Effect::Change, probes_first: false, ..call }).await
     }
@@ -133,12 +137,13 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn init(&self) -> Result<ClusterStatus, ClientError> {
         let call = self.slow_call("/init", Bytes::new(), Repeat::Never);
-        // The request is sent without the client's expected cluster ID, because it creates a new cluster with a new ID.
+        // The request is sent without the client's expected cluster ID, because it creates a new cluster with
+        // a new ID.
         self.send(Call { of_any_cluster: true, probes_first: false, ..call }).await
     }
 
-    /// Adds a node as a learner (a non-voting member), and waits until it has caught up. `ticket` holds the node's public key
-    /// and addresses.
+    /// Adds a node as a learner (a non-voting member), and waits until it has caught up. `ticket` holds the
+    /// node's public key and addresses.
     ///
     /// # Errors
     ///
@@ -169,8 +174,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClientError> {
-        // Do not retry after an attempt that may have taken effect. If it did, the retry would fail, because the ticket no
-        // longer exists.
+        // Do not retry after an attempt that may have taken effect. If it did, the retry would fail, because
+        // the ticket no longer exists.
         let path = format!("/tickets/{id}");
         let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
         let RevokedForm { .. } = self.send(Call { effect: Effect::Change, ..call }).await?;
@@ -200,8 +205,8 @@ impl KvClient {
         Ok(leader)
     }
 
-    /// Finishes an upgrade: raises the cluster version now, and so ends the period in which members can still be downgraded. The
-    /// previous release cannot be reinstalled afterwards.
+    /// Finishes an upgrade: raises the cluster version now, and so ends the period in which members can still
+    /// be downgraded. The previous release cannot be reinstalled afterwards.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -209,8 +214,8 @@ impl KvClient {
         self.change("/upgrade/finalize", Bytes::from_static(b"{}")).await
     }
 
-    /// Changes the cluster's membership as `change` says: sets the voters, promotes learners to voters, or removes members. One
-    /// call can combine these.
+    /// Changes the cluster's membership as `change` says: sets the voters, promotes learners to voters, or
+    /// removes members. One call can combine these.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -236,8 +241,8 @@ impl KvClient {
         Call::new(method, path, body, repeat, Deadline::after(self.inner.timeout))
     }
 
-    /// Builds a POST `Call`, without sending it, for a cluster change that waits for other nodes, such as a membership change.
-    /// It has longer timeouts than a normal call.
+    /// Builds a POST `Call`, without sending it, for a cluster change that waits for other nodes, such as a
+    /// membership change. It has longer timeouts than a normal call.
     pub(super) fn slow_call(&self, path: impl Into<Path>, body: Bytes, repeat: Repeat) -> Call {
         let call = Call::new(Method::POST, path, body, repeat, Deadline::after(self.inner.slow_timeout));
         let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
@@ -255,9 +260,9 @@ impl KvClient {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
-    /// Sends a GET request that one node answers from its own view of the cluster. That node waits at most a second for
-    /// information from the other nodes. The client prefers to ask a node that is ready. A response with the error status
-    /// `also_answer` is parsed as a normal reply.
+    /// Sends a GET request that one node answers from its own view of the cluster. That node waits at most a
+    /// second for information from the other nodes. The client prefers to ask a node that is ready. A
+    /// response with the error status `also_answer` is parsed as a normal reply.
     async fn get_node_view<R: DeserializeOwned>(
         &self,
         path: &'static str,

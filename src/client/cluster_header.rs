@@ -1,5 +1,5 @@
-//! The HTTP header `aspen-cluster-id`. In a request, it names the cluster that the client expects. In a response, it names the
-//! cluster that the node belongs to.
+//! The HTTP header `aspen-cluster-id`. In a request, it names the cluster that the client expects. In a
+//! response, it names the cluster that the node belongs to.
 
 use aspen_model::ClusterId;
 use hyper::header::{HeaderName, HeaderValue};

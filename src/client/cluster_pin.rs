@@ -1,7 +1,8 @@
 //! Pins a client to one cluster.
 //!
-//! A node that lost its data directory may have bootstrapped a second, empty cluster at its old address. So once the client
-//! knows its cluster's ID, it sends that ID with its requests, and rejects responses from any other cluster.
+//! A node that lost its data directory may have bootstrapped a second, empty cluster at its old address. So
+//! once the client knows its cluster's ID, it sends that ID with its requests, and rejects responses from any
+//! other cluster.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +16,12 @@ use super::{Address, BuildError, KnownClusters};
 use crate::cluster_header::ClusterHeader;
 use crate::error::ClusterMismatch;
 
-/// Timeout for saving the cluster's ID to disk, for later processes that use the same addresses. If the ID is not saved, the
-/// next process may accept another cluster.
+/// Timeout for saving the cluster's ID to disk, for later processes that use the same addresses. If the ID is
+/// not saved, the next process may accept another cluster.
 const REMEMBER_TIMEOUT_MS: u64 = 1_000;
 
-/// The one cluster whose responses this client accepts. Once set, it never changes. It is the first of these that exists:
+/// The one cluster whose responses this client accepts. Once set, it never changes. It is the first of these
+/// that exists:
 ///
 /// - The cluster that the caller configured.
 /// - The cluster that an earlier process saved for the same addresses.
@@ -44,11 +46,13 @@ struct Memory {
 }
 
 impl PinnedCluster {
-    /// Pins the cluster `given`. Without one, pins the cluster that `known` has saved for `addresses`, if any.
+    /// Pins the cluster `given`. Without one, pins the cluster that `known` has saved for `addresses`, if
+    /// any.
     ///
     /// # Errors
     ///
-    /// [`BuildError::SeveralClusters`] if `given` is `None` and the addresses are saved with different cluster IDs.
+    /// [`BuildError::SeveralClusters`] if `given` is `None` and the addresses are saved with different
+    /// cluster IDs.
     pub(super) fn new(
         given: Option<ClusterId>,
         known: Option<KnownClusters>,
@@ -78,9 +82,9 @@ impl PinnedCluster {
         self.pinned.get().map(ClusterHeader::value)
     }
 
-    /// Checks the cluster ID in a response's headers, and returns a mismatch if it differs from the pinned ID. If no cluster is
-    /// pinned yet, this pins the response's cluster. A response without an ID passes: a node sends none if it belongs to no
-    /// cluster, or if its backend has no cluster IDs.
+    /// Checks the cluster ID in a response's headers, and returns a mismatch if it differs from the pinned
+    /// ID. If no cluster is pinned yet, this pins the response's cluster. A response without an ID passes: a
+    /// node sends none if it belongs to no cluster, or if its backend has no cluster IDs.
     pub(super) fn check_response(&self, headers: &HeaderMap) -> Option<ClusterMismatch> {
         let named = headers.get(ClusterHeader::NAME)?;
         if self.pinned.get().is_none_or(|pinned| pinned.value() != named) {
@@ -96,9 +100,10 @@ impl PinnedCluster {
         None
     }
 
-    /// Saves the pinned cluster's ID to disk for later processes. It does nothing until that cluster has answered, and tries
-    /// only once. The ID is saved for all of the client's addresses, because the caller gave them as those of one cluster. If
-    /// saving fails, requests still succeed, but the next process may accept another cluster.
+    /// Saves the pinned cluster's ID to disk for later processes. It does nothing until that cluster has
+    /// answered, and tries only once. The ID is saved for all of the client's addresses, because the caller
+    /// gave them as those of one cluster. If saving fails, requests still succeed, but the next process may
+    /// accept another cluster.
     pub(super) async fn remember(&self) {
         let (Some(memory), Some(cluster_id)) = (&self.memory, self.id()) else { return };
         if !memory.has_answered.load(Ordering::Relaxed)
@@ -119,8 +124,8 @@ impl PinnedCluster {
     }
 }
 
-/// Returns the cluster ID that `known` has saved for `addresses`, or `None` if none of them has one. Fails if they are saved
-/// with different IDs.
+/// Returns the cluster ID that `known` has saved for `addresses`, or `None` if none of them has one. Fails if
+/// they are saved with different IDs.
 fn remembered(known: &KnownClusters, addresses: &[Address]) -> Result<Option<ClusterId>, BuildError> {
     let found = addresses.iter().filter_map(|address| Some((address.clone(), known.at(address)?)));
     let found: Vec<_> = found.collect();

@@ -12,11 +12,13 @@ use crate::unreached::Unreached;
 /// Codes whose error message already says that the outcome is unknown.
 const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
 
-/// Advice for when an address answers with a different cluster ID than the one that an earlier run saved for it.
+/// Advice for when an address answers with a different cluster ID than the one that an earlier run saved for
+/// it.
 const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
 
-/// Advice for when the answering cluster is not the expected one, but is related to it: `aspen-node recover` created one of them
-/// from the other. The text does not say which cluster is newer, because their IDs do not show that.
+/// Advice for when the answering cluster is not the expected one, but is related to it: `aspen-node recover`
+/// created one of them from the other. The text does not say which cluster is newer, because their IDs do not
+/// show that.
 const RECOVERED_ACTION: &str = "`aspen-node recover` keeps the data, and gives the cluster a new ID. If this node is in the recovered cluster, confirm its ID, and restart the clients with it";
 
 /// Why a client could not be made.
@@ -28,7 +30,8 @@ pub enum BuildError {
     /// No node address was given, so the client could not send any request.
     #[error("no node address was given")]
     NoAddress,
-    /// Earlier runs saved different cluster IDs for the given addresses, so it is unclear which cluster is meant.
+    /// Earlier runs saved different cluster IDs for the given addresses, so it is unclear which cluster is
+    /// meant.
     #[error("the given addresses were last seen in different clusters: {}", each(known))]
     SeveralClusters {
         /// Each given address that has a saved cluster ID, with that ID.
@@ -50,8 +53,8 @@ pub enum Effect {
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// A node refused the request, or could not serve it before the timeout. `outcome_unknown` says whether the request may
-    /// still have taken effect.
+    /// A node refused the request, or could not serve it before the timeout. `outcome_unknown` says whether
+    /// the request may still have taken effect.
     #[error("{}{}", .error.message, unknown_unless_stated(error, *.outcome_unknown))]
     Refused {
         /// The node's error: its code, message and advice.
@@ -73,8 +76,8 @@ pub enum ClientError {
         /// What an attempt of this request may have changed. `None` if [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
     },
-    /// The response cannot be parsed. For example, it comes from a proxy or another server that is not an Aspen node, or from a
-    /// node of a newer version.
+    /// The response cannot be parsed. For example, it comes from a proxy or another server that is not an
+    /// Aspen node, or from a node of a newer version.
     #[error("invalid response from {address} (status {status}): {reason}{}", unknown(*.outcome_unknown))]
     NotUnderstood {
         /// The address that answered.
@@ -105,7 +108,8 @@ pub enum ClientError {
         is_remembered: bool,
         /// If one of the client's other addresses did not answer at all, the reason why.
         elsewhere: Option<String>,
-        /// What the request may have changed, in either of the two clusters. `None` if [`Self::is_outcome_unknown`] is false.
+        /// What the request may have changed, in either of the two clusters. `None` if
+        /// [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
     },
     /// The client is at its limit of writes in flight, and this write timed out while it waited for its turn.
@@ -126,8 +130,8 @@ pub enum ClientError {
         /// Why the response was interrupted.
         reason: String,
     },
-    /// This client's key in a lock or an election no longer exists: another client deleted it, or its lease expired. The client
-    /// has therefore lost the lock or leadership, or its position in the queue for it.
+    /// This client's key in a lock or an election no longer exists: another client deleted it, or its lease
+    /// expired. The client has therefore lost the lock or leadership, or its position in the queue for it.
     #[error("the key {} was deleted, by another client or because its lease expired", crate::printable::bytes(.key))]
     OutOfQueue {
         /// The deleted key, with which this client held or awaited the lock or leadership.
@@ -142,20 +146,21 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the request may have taken effect, or may still do so. This is always false for reads, for grants and renewals
-    /// of leases, and for operations on one node, such as taking a snapshot or starting an election.
+    /// Whether the request may have taken effect, or may still do so. This is always false for reads, for
+    /// grants and renewals of leases, and for operations on one node, such as taking a snapshot or starting
+    /// an election.
     pub fn is_outcome_unknown(&self) -> bool {
         self.outcome_unknown().is_some()
     }
 
-    /// Whether the node has said that the request took effect despite this error. [`Self::is_outcome_unknown`] is then
-    /// true as well, so that no caller takes the error for a refusal.
+    /// Whether the node has said that the request took effect despite this error.
+    /// [`Self::is_outcome_unknown`] is then true as well, so that no caller takes the error for a refusal.
     pub fn is_applied(&self) -> bool {
         matches!(self, Self::Refused { error, .. } if says_applied(error))
     }
 
-    /// If the request's outcome is unknown, returns the kind of change that it may have made, or may still make. Otherwise
-    /// returns `None`.
+    /// If the request's outcome is unknown, returns the kind of change that it may have made, or may still
+    /// make. Otherwise returns `None`.
     pub fn outcome_unknown(&self) -> Option<Effect> {
         match self {
             Self::Refused { outcome_unknown, .. }
@@ -228,8 +233,8 @@ impl ClientError {
         }
     }
 
-    /// Whether the cluster was unable to serve the request, as opposed to refusing it. For example, it is unreachable,
-    /// has no quorum, or is not bootstrapped yet.
+    /// Whether the cluster was unable to serve the request, as opposed to refusing it. For example, it is
+    /// unreachable, has no quorum, or is not bootstrapped yet.
     pub fn is_unavailable(&self) -> bool {
         match self {
             Self::Unreachable { .. }
@@ -243,22 +248,25 @@ impl ClientError {
         }
     }
 
-    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been replaced by another cluster.
+    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been
+    /// replaced by another cluster.
     pub fn is_outage(&self) -> bool {
-        // The client's cluster counts as replaced if another cluster answered and no address was unresponsive. If an address was
-        // unresponsive, the client's cluster may still come back there, so waiting may help. Waiting never helps after
-        // `aspen-node recover`, which permanently gives the cluster a new ID.
+        // The client's cluster counts as replaced if another cluster answered and no address was
+        // unresponsive. If an address was unresponsive, the client's cluster may still come back there, so
+        // waiting may help. Waiting never helps after `aspen-node recover`, which permanently gives the
+        // cluster a new ID.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
         self.is_unavailable() && !is_replaced && !self.is_after_recovery()
     }
 
-    /// Whether this error says that a node of another cluster answered, and that cluster [is related](ClusterId::is_related_to)
-    /// to the client's: one of the two was recovered from the other.
+    /// Whether this error says that a node of another cluster answered, and that cluster [is
+    /// related](ClusterId::is_related_to) to the client's: one of the two was recovered from the other.
     pub(super) fn is_after_recovery(&self) -> bool {
         matches!(self, Self::OtherCluster { asked, found, .. } if found.is_related_to(*asked))
     }
 
-    /// If this error says that another cluster answered, adds `failure`: the reason why a different address gave no answer at all.
+    /// If this error says that another cluster answered, adds `failure`: the reason why a different address
+    /// gave no answer at all.
     pub(super) fn with_failure_elsewhere(mut self, failure: &Option<String>) -> Self {
         if let Self::OtherCluster { elsewhere, .. } = &mut self {
             elsewhere.clone_from(failure);
@@ -266,8 +274,8 @@ impl ClientError {
         self
     }
 
-    /// Sets this error's `outcome_unknown`, which says what the request may have changed. Errors without that field are returned
-    /// unchanged.
+    /// Sets this error's `outcome_unknown`, which says what the request may have changed. Errors without that
+    /// field are returned unchanged.
     pub(super) fn with_outcome(mut self, unknown: Option<Effect>) -> Self {
         match &mut self {
             Self::Refused { outcome_unknown, .. }

@@ -1,6 +1,8 @@
-//! Translates errors from etcd's JSON gateway into Aspen's own errors. The client uses that gateway to manage users and roles.
+//! Translates errors from etcd's JSON gateway into Aspen's own errors. The client uses that gateway to manage
+//! users and roles.
 //!
-//! Errors are recognized by etcd's error texts. Those texts are stable, because etcd's clients compare them too.
+//! Errors are recognized by etcd's error texts. Those texts are stable, because etcd's clients compare them
+//! too.
 
 use aspen_model::AuthNoun::{Role, User};
 use aspen_model::json::{ErrorBody, ErrorForm};
@@ -14,7 +16,8 @@ use crate::retry::Attempt;
 
 const CHECK_STATUS: &str = "check the cluster with `aspen status`, and try again";
 
-/// The user and the role that a request is about. The translated error needs their names, which etcd's error texts leave out.
+/// The user and the role that a request is about. The translated error needs their names, which etcd's error
+/// texts leave out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Subject {
     pub(super) user: String,
@@ -24,14 +27,14 @@ pub(super) struct Subject {
 #[derive(Deserialize)]
 struct GatewayError {
     error: String,
-    /// The same error in Aspen's format, which a node adds if it refused the request's token. Unlike etcd's error text, it says
-    /// why the token was refused.
+    /// The same error in Aspen's format, which a node adds if it refused the request's token. Unlike etcd's
+    /// error text, it says why the token was refused.
     aspen: Option<ErrorBody>,
 }
 
 impl Subject {
-    /// If `attempt` holds an error response in the gateway's format, rewrites its body to Aspen's error format. Any other
-    /// outcome is left unchanged.
+    /// If `attempt` holds an error response in the gateway's format, rewrites its body to Aspen's error
+    /// format. Any other outcome is left unchanged.
     pub(super) fn translate(&self, attempt: &mut Attempt, login: Option<&Login>) {
         let Attempt::Answered { status, body } = attempt else { return };
         let Ok(GatewayError { error, aspen }) = serde_json::from_slice(body) else { return };

@@ -10,11 +10,13 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// Returns the revision that was the newest at `time_ms`. The time is in milliseconds since 1970, and is rounded down to a second.
+    /// Returns the revision that was the newest at `time_ms`. The time is in milliseconds since 1970, and is
+    /// rounded down to a second.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]. The call needs cluster version 4, and fails if the cluster's history does not reach back to `time_ms`.
+    /// See [`ClientError`]. The call needs cluster version 4, and fails if the cluster's history does not
+    /// reach back to `time_ms`.
     pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtForm, ClientError> {
         self.get_json(format!("/revision?at_ms={time_ms}")).await
     }
@@ -24,8 +26,9 @@ impl KvClient {
     /// # Errors
     /// Those of [`Self::revision_at`].
     pub async fn revision_ago(&self, ago: Duration) -> Result<RevisionAtForm, ClientError> {
-        // Fetch the cluster's clock, and increase `ago` by the time that this request takes. The request can be slow if it is
-        // retried during an election. Without the correction, the result would be for a later moment than the caller meant.
+        // Fetch the cluster's clock, and increase `ago` by the time that this request takes. The request can
+        // be slow if it is retried during an election. Without the correction, the result would be for a
+        // later moment than the caller meant.
         let began = std::time::Instant::now();
         let now_ms = self.revision_times(Revision(0), Revision(0)).await?.now_ms;
         let ago_ms = u64::try_from(ago.saturating_add(began.elapsed()).as_millis()).unwrap_or(u64::MAX);

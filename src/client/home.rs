@@ -1,10 +1,11 @@
-//! Expands a leading `~` in a path to the home directory. A shell expands `~` at the start of an argument, but not inside a file
-//! or after `--flag=`.
+//! Expands a leading `~` in a path to the home directory. A shell expands `~` at the start of an argument,
+//! but not inside a file or after `--flag=`.
 
 use std::path::{Path, PathBuf};
 
-/// Whether the path, with its `~` taken literally, names a file or a non-empty directory. Such a path is never expanded, because
-/// the data stored there would then seem to be lost. A path that cannot be inspected counts as in use.
+/// Whether the path, with its `~` taken literally, names a file or a non-empty directory. Such a path is
+/// never expanded, because the data stored there would then seem to be lost. A path that cannot be inspected
+/// counts as in use.
 pub fn is_in_use(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.next().is_some(),

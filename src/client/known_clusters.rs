@@ -70,15 +70,16 @@ impl KnownClusters {
     }
 }
 
-/// Writes the cluster ID to a file, and syncs it. Without the sync, a power cut could leave the address's file empty.
+/// Writes the cluster ID to a file, and syncs it. Without the sync, a power cut could leave the address's
+/// file empty.
 fn write_synced(path: &Path, cluster_id: ClusterId) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     writeln!(file, "{cluster_id}")?;
     file.sync_all()
 }
 
-/// Returns the directory in which `aspen` keeps per-user state: `$XDG_STATE_HOME/aspen`, or else `$HOME/.local/state/aspen`.
-/// Returns `None` if neither variable holds an absolute path.
+/// Returns the directory in which `aspen` keeps per-user state: `$XDG_STATE_HOME/aspen`, or else
+/// `$HOME/.local/state/aspen`. Returns `None` if neither variable holds an absolute path.
 pub fn state_home() -> Option<PathBuf> {
     state_home_of(env::var_os("XDG_STATE_HOME"), env::var_os("HOME"))
 }

@@ -1,8 +1,8 @@
 //! Leases, and the locks and elections that are built on them.
 //!
-//! To compete for the lock or election `NAME`, a client puts a key with a lease under `NAME/`. These keys form a queue, and the
-//! client with the oldest key holds the lock or is the leader. etcd's clients use the same layout, so they can compete for a
-//! lock with this client.
+//! To compete for the lock or election `NAME`, a client puts a key with a lease under `NAME/`. These keys
+//! form a queue, and the client with the oldest key holds the lock or is the leader. etcd's clients use the
+//! same layout, so they can compete for a lock with this client.
 
 use std::time::Duration;
 
@@ -20,20 +20,21 @@ use super::{ClientError, KvClient, to_json};
 /// How many times a lease is renewed within one TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// A lease renewal that gets no answer is sent to the same addresses again, until at least this many attempts have started. A
-/// load balancer may send several attempts to the same failed member, so more may be needed to reach a working one. Each renewal
-/// costs a node little.
+/// A lease renewal that gets no answer is sent to the same addresses again, until at least this many attempts
+/// have started. A load balancer may send several attempts to the same failed member, so more may be needed
+/// to reach a working one. Each renewal costs a node little.
 const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 
-/// Pause before the client retries a failed lease renewal, or a failed step in acquiring or monitoring a lock.
+/// Pause before the client retries a failed lease renewal, or a failed step in acquiring or monitoring a
+/// lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// While the client watches a key for its deletion, it also reads the key at this interval. The watch alone could miss the
-/// deletion if the member that serves the watch lags behind.
+/// While the client watches a key for its deletion, it also reads the key at this interval. The watch alone
+/// could miss the deletion if the member that serves the watch lags behind.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A guard for a lock or leadership that this client holds. It contains the client's lease, and the lock's key that is attached
-/// to that lease.
+/// A guard for a lock or leadership that this client holds. It contains the client's lease, and the lock's
+/// key that is attached to that lease.
 pub struct Held {
     client: KvClient,
     lease: LeaseForm,
@@ -92,16 +93,16 @@ impl KvClient {
         self.send(call).await
     }
 
-    /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is stored in this
-    /// client's key in the queue for `name`, where other clients can read it.
+    /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is
+    /// stored in this client's key in the queue for `name`, where other clients can read it.
     ///
-    /// The wait continues through an outage, but fails if the cluster goes through a disaster recovery. The client keeps its
-    /// place in the queue if its lease survives the outage, and otherwise queues again.
+    /// The wait continues through an outage, but fails if the cluster goes through a disaster recovery. The
+    /// client keeps its place in the queue if its lease survives the outage, and otherwise queues again.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]. An outage is an error only if this call has no lease yet and the client has never seen a revision,
-    /// because the client's addresses may then be wrong.
+    /// See [`ClientError`]. An outage is an error only if this call has no lease yet and the client has never
+    /// seen a revision, because the client's addresses may then be wrong.
     pub async fn hold(
         &self,
         name: impl Into<Bytes>,
@@ -122,13 +123,13 @@ impl KvClient {
         }
     }
 
-    /// Like [`KvClient::hold`], but stops waiting when `give_up` completes. If another client holds `name` at that time, this
-    /// client leaves the queue and returns the holder's key as `Ok(Err(..))`. If `name` is free, this client takes it even if
-    /// `give_up` is ready at once.
+    /// Like [`KvClient::hold`], but stops waiting when `give_up` completes. If another client holds `name` at
+    /// that time, this client leaves the queue and returns the holder's key as `Ok(Err(..))`. If `name` is
+    /// free, this client takes it even if `give_up` is ready at once.
     ///
     /// # Errors
-    /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets [`ClientError::OutOfQueue`], or the
-    /// error of the renewal.
+    /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets
+    /// [`ClientError::OutOfQueue`], or the error of the renewal.
     pub async fn hold_unless(
         &self,
         name: impl Into<Bytes>,
@@ -139,9 +140,9 @@ impl KvClient {
         self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut None, give_up).await
     }
 
-    /// Like [`KvClient::hold_unless`], but can be resumed after an error. The call stores its lease's ID in `lease`, and another
-    /// call with that ID keeps the same position in the queue. Queuing again with a new lease would instead leave the old key
-    /// blocking `name` until the old lease expired.
+    /// Like [`KvClient::hold_unless`], but can be resumed after an error. The call stores its lease's ID in
+    /// `lease`, and another call with that ID keeps the same position in the queue. Queuing again with a new
+    /// lease would instead leave the old key blocking `name` until the old lease expired.
     ///
     /// # Errors
     ///
@@ -177,9 +178,9 @@ impl KvClient {
         self.find_in_queue(name, |created| Some(-created)).await
     }
 
-    /// Puts this client's key in the queue for the lock `name`, without waiting for the lock. If `id` names a lease that still
-    /// exists, the client keeps that lease and its position in the queue. Otherwise it gets a new lease, and stores the lease's
-    /// ID in `id`.
+    /// Puts this client's key in the queue for the lock `name`, without waiting for the lock. If `id` names a
+    /// lease that still exists, the client keeps that lease and its position in the queue. Otherwise it gets
+    /// a new lease, and stores the lease's ID in `id`.
     async fn enqueue(
         &self,
         name: &[u8],
@@ -209,7 +210,8 @@ impl KvClient {
             loop {
                 match self.await_turn(name, key.clone(), created).await {
                     Err(error @ ClientError::OutOfQueue { .. }) => return Err(error),
-                    // Keep waiting during an outage. The wait ends if the lease renewals, which run concurrently, fail for too long.
+                    // Keep waiting during an outage. The wait ends if the lease renewals, which run
+                    // concurrently, fail for too long.
                     Err(error) if error.is_unavailable() && !error.is_after_recovery() => {}
                     turn => return turn,
                 }
@@ -217,14 +219,14 @@ impl KvClient {
             }
         };
         tokio::select! {
-            // Poll the lease renewal first. If it fails just as this client reaches the front of the queue, the lease may have
-            // expired, so the client must not take the lock.
+            // Poll the lease renewal first. If it fails just as this client reaches the front of the queue,
+            // the lease may have expired, so the client must not take the lock.
             biased;
             lost = held.renew(Duration::ZERO) => return Err(lost),
             turn = Box::pin(turn) => turn?,
         }
-        // Renew now if a renewal is due, as it may be after an outage. Otherwise the caller would begin its work with a lease
-        // that is about to expire.
+        // Renew now if a renewal is due, as it may be after an outage. Otherwise the caller would begin its
+        // work with a lease that is about to expire.
         if Instant::now() >= held.renewal_due_at() {
             held.renew_once(Duration::ZERO).await?;
         }
@@ -237,7 +239,8 @@ impl KvClient {
         while let Some(before) = self.find_in_queue(name, newest_before).await? {
             self.await_end_of(&before.key, before.create_revision.into()).await?;
         }
-        // All older keys are gone and cannot come back. So this client holds the lock, provided that its own key still exists.
+        // All older keys are gone and cannot come back. So this client holds the lock, provided that its own
+        // key still exists.
         match self.get(own.clone()).await? {
             Some(kv) if kv.create_revision == i64::from(created) => Ok(()),
             _ => Err(ClientError::OutOfQueue { key: own }),
@@ -259,8 +262,8 @@ impl KvClient {
         }
     }
 
-    /// Calls `rank` with the create revision of each key in the queue for `name`, and returns the key with the highest result.
-    /// Keys for which `rank` returns `None` are skipped.
+    /// Calls `rank` with the create revision of each key in the queue for `name`, and returns the key with
+    /// the highest result. Keys for which `rank` returns `None` are skipped.
     async fn find_in_queue(
         &self,
         name: &[u8],
@@ -292,17 +295,18 @@ impl Held {
         self.ends_at
     }
 
-    /// Keeps renewing the lease, and returns only when the lock is lost: a renewal has failed, the lock's key was deleted, or
-    /// the cluster went through a disaster recovery. The returned error says which. The future can be dropped at any time.
+    /// Keeps renewing the lease, and returns only when the lock is lost: a renewal has failed, the lock's key
+    /// was deleted, or the cluster went through a disaster recovery. The returned error says which. The
+    /// future can be dropped at any time.
     pub async fn lost(&mut self) -> ClientError {
         self.lost_but_for(Duration::ZERO).await
     }
 
-    /// Like [`Held::lost`], but gives advance warning: if renewals keep failing, it returns while the lease still has the time
-    /// `left` to live. The caller can use that time to stop the work that needs the lease.
+    /// Like [`Held::lost`], but gives advance warning: if renewals keep failing, it returns while the lease
+    /// still has the time `left` to live. The caller can use that time to stop the work that needs the lease.
     ///
-    /// There is no advance warning if the cluster reports that the lease or the key is gone. Nor is there one after a disaster
-    /// recovery of the cluster, which may have lost the key.
+    /// There is no advance warning if the cluster reports that the lease or the key is gone. Nor is there one
+    /// after a disaster recovery of the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         let client = self.client.clone();
         let key = self.key.clone();
@@ -312,8 +316,8 @@ impl Held {
                 match client.await_end_of(&key, created).await {
                     Ok(()) => return ClientError::OutOfQueue { key },
                     Err(error) if error.is_after_recovery() => return error,
-                    // Keep waiting during an outage. The lock counts as lost if the lease renewals, which run concurrently, fail
-                    // for too long.
+                    // Keep waiting during an outage. The lock counts as lost if the lease renewals, which run
+                    // concurrently, fail for too long.
                     Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
                 }
             }
@@ -341,8 +345,8 @@ impl Held {
         }
     }
 
-    /// Renews the lease once, retrying while the cluster is unavailable. Gives up when only the time `left` remains before the
-    /// lease can expire.
+    /// Renews the lease once, retrying while the cluster is unavailable. Gives up when only the time `left`
+    /// remains before the lease can expire.
     async fn renew_once(&mut self, left: Duration) -> Result<(), ClientError> {
         let ttl = Duration::from_secs(self.lease.ttl_s);
         let until = self.ends_at - left;
@@ -374,8 +378,8 @@ impl Held {
         }
     }
 
-    /// Replaces the value of this client's key in the lock or election. Returns `false`, and changes nothing, if the client has
-    /// lost that key.
+    /// Replaces the value of this client's key in the lock or election. Returns `false`, and changes nothing,
+    /// if the client has lost that key.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,19 +1,21 @@
 //! The client library: a cluster's key-value store over HTTP.
 //!
-//! A [`KvClient`] knows the addresses of some members. It asks the member that answered last, fails over to the others, and
-//! follows a node's hint to the leader. A read or a lease renewal also goes to the next member after a second without an answer.
-//! Puts, deletes and transactions that write carry a session and a sequence number, so the cluster applies each once however
-//! often it is sent. If the client cannot learn whether such a write took effect, the error says so
-//! ([`ClientError::is_outcome_unknown`]).
+//! A [`KvClient`] knows the addresses of some members. It asks the member that answered last, fails over to
+//! the others, and follows a node's hint to the leader. A read or a lease renewal also goes to the next
+//! member after a second without an answer. Puts, deletes and transactions that write carry a session and a
+//! sequence number, so the cluster applies each once however often it is sent. If the client cannot learn
+//! whether such a write took effect, the error says so ([`ClientError::is_outcome_unknown`]).
 //!
-//! A client uses one cluster for its whole life: the one that it was given ([`KvClientBuilder::cluster_id`]) or remembers
-//! ([`KvClientBuilder::known_clusters`]), or else the one that answers first. It skips nodes of any other cluster, such as a
-//! node that lost its data directory and bootstrapped a new cluster.
+//! A client uses one cluster for its whole life: the one that it was given ([`KvClientBuilder::cluster_id`])
+//! or remembers ([`KvClientBuilder::known_clusters`]), or else the one that answers first. It skips nodes of
+//! any other cluster, such as a node that lost its data directory and bootstrapped a new cluster.
 //!
 //! # Invariants
 //!
-//! - Each request, including its retries, ends within a timeout. Waiting for a lock or for a watched key to change has no time limit.
-//! - A client has at most `SESSION_SLOTS_MAX_COUNT` writes in flight. Its clones share that limit, the connections and the sessions.
+//! - Each request, including its retries, ends within a timeout. Waiting for a lock or for a watched key to
+//!   change has no time limit.
+//! - A client has at most `SESSION_SLOTS_MAX_COUNT` writes in flight. Its clones share that limit, the
+//!   connections and the sessions.
 
 mod access;
 mod address;
@@ -89,16 +91,16 @@ const TIMEOUT_MS: u64 = 20_000;
 /// Default timeout, including retries, for an operation that waits for other nodes, such as adding a learner.
 const SLOW_TIMEOUT_MS: u64 = 45_000;
 
-/// Timeout for one attempt of an operation that waits for other nodes. It is longer than the node's own timeout, so that the
-/// node's answer arrives before the client gives up.
+/// Timeout for one attempt of an operation that waits for other nodes. It is longer than the node's own
+/// timeout, so that the node's answer arrives before the client gives up.
 const SLOW_ATTEMPT_TIMEOUT_MS: u64 = limits::HTTP_REQUEST_TIMEOUT_MS + 1_000;
 
-/// Maximum number of retries of a write that is refused with `session_expired`. The cluster recognizes repeated writes by their
-/// client session, and forgets old sessions. It refuses a write if it may have forgotten the session after the revision in the
-/// write's `since`.
+/// Maximum number of retries of a write that is refused with `session_expired`. The cluster recognizes
+/// repeated writes by their client session, and forgets old sessions. It refuses a write if it may have
+/// forgotten the session after the revision in the write's `since`.
 ///
-/// Each retry carries a newer `since`. It is refused again only if the cluster has forgotten more sessions in the meantime,
-/// which takes thousands of clients writing at once.
+/// Each retry carries a newer `since`. It is refused again only if the cluster has forgotten more sessions in
+/// the meantime, which takes thousands of clients writing at once.
 const SINCE_MAX_RETRIES: usize = 5;
 
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS * 2 < TIMEOUT_MS);
@@ -137,13 +139,14 @@ pub struct KvClientBuilder {
     retry_budget: Option<RetryBudget>,
 }
 
-// The connector contains trait objects, so the builder would not be `UnwindSafe` or `RefUnwindSafe` automatically. Implementing
-// both is safe: the builder only stores the connector, so a panic cannot leave the connector half changed.
+// The connector contains trait objects, so the builder would not be `UnwindSafe` or `RefUnwindSafe`
+// automatically. Implementing both is safe: the builder only stores the connector, so a panic cannot leave
+// the connector half changed.
 impl UnwindSafe for KvClientBuilder {}
 impl RefUnwindSafe for KvClientBuilder {}
 
-// Checks at compile time that public types keep their auto traits. Programs may rely on these traits, and a new private field
-// can remove them.
+// Checks at compile time that public types keep their auto traits. Programs may rely on these traits, and a
+// new private field can remove them.
 const _: () = {
     const fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
     has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles)>();
@@ -171,21 +174,23 @@ impl KvClientBuilder {
         self
     }
 
-    /// Restricts the client to the cluster with this ID, so that it skips nodes of any other cluster. By default, the client is
-    /// restricted to the cluster that answers first.
+    /// Restricts the client to the cluster with this ID, so that it skips nodes of any other cluster. By
+    /// default, the client is restricted to the cluster that answers first.
     pub fn cluster_id(mut self, cluster_id: ClusterId) -> Self {
         self.cluster_id = Some(cluster_id);
         self
     }
 
-    /// Uses `known` to remember which cluster answers at the client's addresses, so that the program's next run accepts only the
-    /// same cluster. An ID given to [`KvClientBuilder::cluster_id`] replaces the saved ID once that cluster answers.
+    /// Uses `known` to remember which cluster answers at the client's addresses, so that the program's next
+    /// run accepts only the same cluster. An ID given to [`KvClientBuilder::cluster_id`] replaces the saved
+    /// ID once that cluster answers.
     pub fn known_clusters(mut self, known: KnownClusters) -> Self {
         self.known_clusters = Some(known);
         self
     }
 
-    /// Sends this bearer token with requests. If the client logs in as a user, the login's token is sent instead.
+    /// Sends this bearer token with requests. If the client logs in as a user, the login's token is sent
+    /// instead.
     pub fn token(mut self, token: HttpToken) -> Self {
         self.token = Some(token);
         self
@@ -209,21 +214,23 @@ impl KvClientBuilder {
         self
     }
 
-    /// Sets the timeout of a request, including its retries. It does not limit the wait for a lock or for a watched key to change.
+    /// Sets the timeout of a request, including its retries. It does not limit the wait for a lock or for a
+    /// watched key to change.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Makes calls fail before their timeout if no address accepts connections, or if the nodes that answer have no quorum. This
-    /// suits interactive use, where a quick error is more useful than a long wait.
+    /// Makes calls fail before their timeout if no address accepts connections, or if the nodes that answer
+    /// have no quorum. This suits interactive use, where a quick error is more useful than a long wait.
     pub fn impatient(mut self) -> Self {
         self.retry_budget = Some(RetryBudget::INTERACTIVE);
         self
     }
 
-    /// Makes calls fail before their timeout if the cluster has no quorum, like [`KvClientBuilder::impatient`]. But if no
-    /// address accepts connections, calls keep trying for five seconds, because a node may be starting.
+    /// Makes calls fail before their timeout if the cluster has no quorum, like
+    /// [`KvClientBuilder::impatient`]. But if no address accepts connections, calls keep trying for five
+    /// seconds, because a node may be starting.
     pub fn impatient_without_quorum(mut self) -> Self {
         self.retry_budget = Some(RetryBudget::FOR_SCRIPTS);
         self
@@ -286,8 +293,8 @@ impl KvClient {
         self.read_until(request, Deadline::after(self.inner.timeout)).await
     }
 
-    /// Runs the read at `revision`, ignoring the revision in `request`. A `revision` of 0 means the state before the first
-    /// write, although 0 in a `RangeRequest` means the newest revision.
+    /// Runs the read at `revision`, ignoring the revision in `request`. A `revision` of 0 means the state
+    /// before the first write, although 0 in a `RangeRequest` means the newest revision.
     ///
     /// # Errors
     ///
@@ -303,7 +310,8 @@ impl KvClient {
         self.send_read(&ReadForm::from_request(&request, ENCODING)?, deadline).await
     }
 
-    /// Follows the counts of this client's writes, so that the command line can say what a failed command has changed.
+    /// Follows the counts of this client's writes, so that the command line can say what a failed command has
+    /// changed.
     #[doc(hidden)]
     pub fn write_counts(&self) -> tokio::sync::watch::Receiver<WriteCounts> {
         self.inner.http.writes.subscribe()
@@ -344,8 +352,8 @@ impl KvClient {
         self.delete_range(KeyRange::key(key)).await
     }
 
-    /// Deletes all keys with a prefix. If there are more than [`limits::DELETE_CEILING_KEYS`], the deletion is split into
-    /// several writes.
+    /// Deletes all keys with a prefix. If there are more than [`limits::DELETE_CEILING_KEYS`], the deletion
+    /// is split into several writes.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -377,8 +385,9 @@ impl KvClient {
                         && !refused.is_outcome_unknown()
                         && (is_all || part_keys > 1) =>
                 {
-                    // The delete was too large, so try only the first `part_keys` keys of the range. If the refused delete was
-                    // already such a part, halve `part_keys` first: even a part can be too large if its values are long.
+                    // The delete was too large, so try only the first `part_keys` keys of the range. If the
+                    // refused delete was already such a part, halve `part_keys` first: even a part can be too
+                    // large if its values are long.
                     if !is_all {
                         part_keys = (part_keys / 2).max(1);
                     }
@@ -425,8 +434,8 @@ impl KvClient {
         self.write(Request::new(txn), Deadline::after(self.inner.timeout)).await
     }
 
-    /// Compacts the history, so that `revision` becomes the oldest readable revision. Does nothing if the history is already
-    /// compacted beyond `revision`.
+    /// Compacts the history, so that `revision` becomes the oldest readable revision. Does nothing if the
+    /// history is already compacted beyond `revision`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -436,7 +445,8 @@ impl KvClient {
 
     async fn write(&self, request: Request, deadline: Deadline) -> Result<Reply, ClientError> {
         request.validate()?;
-        // Send a read-only transaction without a session, so that the cluster need not write it to the Raft log.
+        // Send a read-only transaction without a session, so that the cluster need not write it to the Raft
+        // log.
         if matches!(request.op(), Op::Txn(txn) if txn.only_reads()) {
             return self.send_write(&request, deadline).await;
         }
@@ -457,9 +467,9 @@ impl KvClient {
 
     /// Reads the current revision from any member, before the client's first write.
     ///
-    /// Every write carries a revision that the client saw before it first sent that write. The cluster normally recognizes a
-    /// retried write by its client session, but it forgets old sessions. For an unknown session, it needs that revision to
-    /// distinguish a new write from a retry.
+    /// Every write carries a revision that the client saw before it first sent that write. The cluster
+    /// normally recognizes a retried write by its client session, but it forgets old sessions. For an unknown
+    /// session, it needs that revision to distinguish a new write from a retry.
     async fn learn_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         #[derive(Deserialize)]
         struct Health {
@@ -483,11 +493,13 @@ impl KvClient {
         }
     }
 
-    /// Learns a revision by reading a key. Unlike the health check, a read moves on to a member that can serve it.
+    /// Learns a revision by reading a key. Unlike the health check, a read moves on to a member that can
+    /// serve it.
     async fn read_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
         match self.read_until(read, deadline).await {
-            // The client may lack the permission to read this key. It then takes the revision from the health check.
+            // The client may lack the permission to read this key. It then takes the revision from the health
+            // check.
             Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
                 self.note_revision(Revision(self.health().await?.revision));
                 Ok(())
@@ -496,11 +508,12 @@ impl KvClient {
         }
     }
 
-    /// Sends a write in the client session of `slot`. The session lets the cluster recognize retries and apply the write only once.
+    /// Sends a write in the client session of `slot`. The session lets the cluster recognize retries and
+    /// apply the write only once.
     ///
-    /// The write carries `since`, the newest revision that the client has seen. The cluster refuses the write if it may have
-    /// forgotten the session after that revision. This method then retries with a newer `since`, unless an earlier attempt may
-    /// have taken effect.
+    /// The write carries `since`, the newest revision that the client has seen. The cluster refuses the write
+    /// if it may have forgotten the session after that revision. This method then retries with a newer
+    /// `since`, unless an earlier attempt may have taken effect.
     async fn write_in(
         &self,
         slot: &SessionSlot<'_>,
@@ -539,8 +552,9 @@ impl KvClient {
     }
 }
 
-/// Returns the `since` revision with which to retry a write that was refused with `session_expired`. That is the revision up to
-/// which the cluster has forgotten sessions. Returns `None` for other errors, and if an earlier attempt may have been applied.
+/// Returns the `since` revision with which to retry a write that was refused with `session_expired`. That is
+/// the revision up to which the cluster has forgotten sessions. Returns `None` for other errors, and if an
+/// earlier attempt may have been applied.
 fn newer_since(error: &ClientError) -> Option<Revision> {
     match error {
         ClientError::Refused { error, outcome_unknown: None, .. } if error.code == "session_expired" => {
@@ -550,8 +564,8 @@ fn newer_since(error: &ClientError) -> Option<Revision> {
     }
 }
 
-/// A reply whose keys and values are decoded from base64 during deserialization. Invalid base64 is thus treated like any
-/// unparsable reply: the request's outcome counts as unknown.
+/// A reply whose keys and values are decoded from base64 during deserialization. Invalid base64 is thus
+/// treated like any unparsable reply: the request's outcome counts as unknown.
 struct Decoded<T>(T);
 
 impl<'de> Deserialize<'de> for Decoded<Reply> {

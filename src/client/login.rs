@@ -11,8 +11,8 @@ use tokio::sync::OnceCell;
 use crate::error::ClientError;
 use crate::token::HttpToken;
 
-/// The token from one login, shared by concurrent requests. The cell is empty until the login succeeds, and holds `None` if the
-/// cluster has authentication disabled.
+/// The token from one login, shared by concurrent requests. The cell is empty until the login succeeds, and
+/// holds `None` if the cluster has authentication disabled.
 pub(super) type Session = Arc<OnceCell<Option<HttpToken>>>;
 
 /// A user's name and password. Clones share the token from logging in. `Debug` shows only the name.
@@ -37,9 +37,9 @@ impl Login {
         self.lock().clone()
     }
 
-    /// Returns the login session to retry with, after a node has rejected the token of the session `refused`. If `refused` is
-    /// still the current session, replaces it with an empty one, which forces a new login. Otherwise another request has already
-    /// replaced it.
+    /// Returns the login session to retry with, after a node has rejected the token of the session `refused`.
+    /// If `refused` is still the current session, replaces it with an empty one, which forces a new login.
+    /// Otherwise another request has already replaced it.
     pub(super) fn session_after(&self, refused: &Session) -> Session {
         let mut current = self.lock();
         if Arc::ptr_eq(&current, refused) {
@@ -70,8 +70,9 @@ fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Err
     HttpToken::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether `error` may have been caused by an expired login token. That includes the code `not_operator`. A node that has no
-/// bearer token configured falls back to checking the sender's Unix user ID, and returns that code if the check fails.
+/// Whether `error` may have been caused by an expired login token. That includes the code `not_operator`. A
+/// node that has no bearer token configured falls back to checking the sender's Unix user ID, and returns
+/// that code if the check fails.
 pub(super) fn may_have_expired(error: &ClientError) -> bool {
     matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
         || matches!(error, ClientError::NotUnderstood { status: 401, .. })

@@ -1,4 +1,5 @@
-//! Client methods that operate on one particular node. The request can go to any member, which forwards it to that node.
+//! Client methods that operate on one particular node. The request can go to any member, which forwards it to
+//! that node.
 //!
 //! All of these operations are safe to retry: the node repeats the work, or finds it done.
 

@@ -1,10 +1,11 @@
-//! Makes untrusted text from users and servers safe to print, by escaping it and hiding passwords. This is done where text is
-//! written to a terminal or a log, so code that builds a message need not do it.
+//! Makes untrusted text from users and servers safe to print, by escaping it and hiding passwords. This is
+//! done where text is written to a terminal or a log, so code that builds a message need not do it.
 //!
 //! # Invariants
 //!
 //! - Escaped text cannot move the cursor, send a command to a terminal, or reorder the text around it.
-//! - Escaping text a second time does not change it. Backslashes are not escaped, so the result is for people and not for parsers.
+//! - Escaping text a second time does not change it. Backslashes are not escaped, so the result is for people
+//!   and not for parsers.
 
 mod passwords;
 
@@ -12,10 +13,12 @@ pub use self::passwords::{
     address_without_password, without_passwords, without_passwords_of, without_passwords_of_arguments,
 };
 
-/// Maximum number of characters that an error message quotes from a server's response. It is enough for any error of etcd or Aspen.
+/// Maximum number of characters that an error message quotes from a server's response. It is enough for any
+/// error of etcd or Aspen.
 const EXCERPT_MAX_CHARS: usize = 1_000;
 
-/// Whether `character` is unsafe to print: a control character, a Unicode line break, or an override of the writing direction.
+/// Whether `character` is unsafe to print: a control character, a Unicode line break, or an override of the
+/// writing direction.
 pub fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -25,8 +28,8 @@ pub fn line(text: &str) -> String {
     escape(text, &[], byte_escapes)
 }
 
-/// Formats a key or a value as one line. Text keeps its letters in any language, and is escaped as by [`line()`] if it
-/// has control characters. Binary data is escaped to ASCII.
+/// Formats a key or a value as one line. Text keeps its letters in any language, and is escaped as by
+/// [`line()`] if it has control characters. Binary data is escaped to ASCII.
 pub fn bytes(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if text.contains(char::is_control) => line(text),
@@ -40,8 +43,8 @@ pub fn lines(text: &str) -> String {
     escape(&text.replace("\r\n", "\n"), &['\n', '\t'], byte_escapes)
 }
 
-/// Replaces the characters in JSON text that are unsafe to print with `\u` escapes, which keeps the JSON's meaning. JSON
-/// serializers escape only the unsafe characters below U+0020.
+/// Replaces the characters in JSON text that are unsafe to print with `\u` escapes, which keeps the JSON's
+/// meaning. JSON serializers escape only the unsafe characters below U+0020.
 pub fn json(text: &str) -> String {
     escape(text, &['\n'], |character| format!("\\u{:04x}", u32::from(character)))
 }
@@ -51,7 +54,8 @@ pub fn message(text: &str) -> String {
     line(&without_passwords(text))
 }
 
-/// Prepares a JSON error or log record for printing: hides the passwords in its strings, and escapes unsafe characters.
+/// Prepares a JSON error or log record for printing: hides the passwords in its strings, and escapes unsafe
+/// characters.
 pub fn json_message(text: &str) -> String {
     let mut is_escaped = false;
     let parts = text.split(|character| {
@@ -62,7 +66,8 @@ pub fn json_message(text: &str) -> String {
     json(&parts.map(without_passwords).collect::<Vec<_>>().join("\""))
 }
 
-/// Returns the start of a server's response, for quoting in an error message. The full response may be an entire error page.
+/// Returns the start of a server's response, for quoting in an error message. The full response may be an
+/// entire error page.
 pub fn excerpt(response: &[u8]) -> String {
     let text = without_passwords(String::from_utf8_lossy(response).trim());
     match text.char_indices().nth(EXCERPT_MAX_CHARS) {

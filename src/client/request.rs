@@ -1,9 +1,10 @@
-//! Describes a request, and makes a single attempt to send it to one member. [`rounds`] chooses the members and retries.
+//! Describes a request, and makes a single attempt to send it to one member. [`rounds`] chooses the members
+//! and retries.
 //!
 //! # Invariants
 //!
-//! An attempt ends at its own timeout or at the deadline of the whole call, whichever comes first. A reply has at most
-//! `REPLY_MAX_BYTES` bytes. These limits do not apply to a body that the caller streams.
+//! An attempt ends at its own timeout or at the deadline of the whole call, whichever comes first. A reply
+//! has at most `REPLY_MAX_BYTES` bytes. These limits do not apply to a body that the caller streams.
 
 mod bearer;
 mod connections;
@@ -34,23 +35,25 @@ use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
 use crate::unreached::{CONNECT_TIMED_OUT, REQUEST_TIMED_OUT};
 
-/// Default time after which a call fails if no address accepts connections. It is longer than a node's restart, so that programs
-/// which use this library survive one.
+/// Default time after which a call fails if no address accepts connections. It is longer than a node's
+/// restart, so that programs which use this library survive one.
 pub(super) const ABSENT_TIMEOUT_MS: u64 = 5_000;
 
-/// For interactive use: the time after which a call fails if no address accepts connections. It is longer than a node takes to start.
+/// For interactive use: the time after which a call fails if no address accepts connections. It is longer
+/// than a node takes to start.
 const ABSENT_SHORT_TIMEOUT_MS: u64 = 750;
 
-/// For interactive use: the time after which a call stops retrying if the nodes report that there is no quorum. A node waits
-/// longer than this for a quorum before it answers, so in practice each node is asked only once.
+/// For interactive use: the time after which a call stops retrying if the nodes report that there is no
+/// quorum. A node waits longer than this for a quorum before it answers, so in practice each node is asked
+/// only once.
 const QUORUM_SHORT_TIMEOUT_MS: u64 = 4_000;
 
-/// Maximum number of concurrent attempts at one read if the client has only one address. More would multiply the load on a node
-/// that is merely slow.
+/// Maximum number of concurrent attempts at one read if the client has only one address. More would multiply
+/// the load on a node that is merely slow.
 const READ_ATTEMPTS_COUNT: usize = 2;
 
-/// Maximum size of a reply body. A full page of a range read is under 6 MiB in base64, and the JSON around its entries takes as
-/// much again.
+/// Maximum size of a reply body. A full page of a range read is under 6 MiB in base64, and the JSON around
+/// its entries takes as much again.
 const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 const _: () = assert!(CONNECT_TIMEOUT_MS * 2 < ABSENT_TIMEOUT_MS);
@@ -62,15 +65,16 @@ const _: () = assert!(limits::RANGE_MAX_BYTES * 4 < REPLY_MAX_BYTES);
 /// Whether a request that may have taken effect can be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// The request is a read or a lease renewal. It may even be sent to a second member before the first one has answered.
+    /// The request is a read or a lease renewal. It may even be sent to a second member before the first one
+    /// has answered.
     Concurrently,
-    /// The request changes no keys, members or peers, and can be sent again once an attempt has failed. Examples are taking a
-    /// snapshot and granting a lease.
+    /// The request changes no keys, members or peers, and can be sent again once an attempt has failed.
+    /// Examples are taking a snapshot and granting a lease.
     Freely,
     /// The request changes keys or peers, but a second attempt changes nothing more, so it can be sent again.
     Idempotently,
-    /// The request can be sent again because it carries a session. The cluster uses the session to recognize a retry, and
-    /// applies the request only once.
+    /// The request can be sent again because it carries a session. The cluster uses the session to recognize
+    /// a retry, and applies the request only once.
     WithSession,
     /// The request must not be sent again if it may have taken effect.
     Never,
@@ -96,16 +100,18 @@ pub(super) struct Call {
     pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// For a [`Repeat::Concurrently`] request: if every address has been asked and the answer is still missing, the client asks
-    /// them all again, unless it has already started this many attempts in the current round.
+    /// For a [`Repeat::Concurrently`] request: if every address has been asked and the answer is still
+    /// missing, the client asks them all again, unless it has already started this many attempts in the
+    /// current round.
     pub(super) attempts_count: usize,
-    /// The kind of change that the request makes. If the request's outcome is unknown, the error reports that this change may
-    /// have happened.
+    /// The kind of change that the request makes. If the request's outcome is unknown, the error reports that
+    /// this change may have happened.
     pub(super) effect: Effect,
-    /// Whether a node of any cluster may serve the request. Otherwise only nodes of the client's own cluster may.
+    /// Whether a node of any cluster may serve the request. Otherwise only nodes of the client's own cluster
+    /// may.
     pub(super) of_any_cluster: bool,
-    /// Whether the client probes the members to find a ready one before it sends the request. Set this if an attempt at a failed
-    /// member would take long, or could not be retried.
+    /// Whether the client probes the members to find a ready one before it sends the request. Set this if an
+    /// attempt at a failed member would take long, or could not be retried.
     pub(super) probes_first: bool,
     /// Whether to ask the member to refuse the request if that member has no leader.
     pub(super) needs_leader: bool,
@@ -115,8 +121,8 @@ pub(super) struct Call {
     pub(super) error_trailer: Option<&'static str>,
     /// An error status whose body is parsed as a normal reply, such as 503 from `/health`.
     pub(super) also_answer: Option<StatusCode>,
-    /// Set if the request goes to etcd's JSON gateway, whose errors the client then translates into Aspen's. Holds the user and
-    /// role names for the translated error.
+    /// Set if the request goes to etcd's JSON gateway, whose errors the client then translates into Aspen's.
+    /// Holds the user and role names for the translated error.
     pub(super) gateway: Option<Subject>,
     /// The token from the user's login. If set, it is sent instead of the client's configured bearer token.
     pub(super) user_token: Option<HttpToken>,
@@ -157,19 +163,20 @@ impl Call {
     }
 }
 
-/// How long a call keeps retrying in two situations that retries are unlikely to resolve: no address accepts connections, or the
-/// cluster has no quorum.
+/// How long a call keeps retrying in two situations that retries are unlikely to resolve: no address accepts
+/// connections, or the cluster has no quorum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryBudget {
     /// How long to keep retrying while no address accepts connections.
     pub(super) absent: Duration,
-    /// How long to keep retrying while the nodes that answer have no quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for a
-    /// quorum before it answers.
+    /// How long to keep retrying while the nodes that answer have no quorum. A node waits
+    /// [`limits::REQUEST_TIMEOUT_MS`] for a quorum before it answers.
     pub(super) without_quorum: Duration,
 }
 
 impl RetryBudget {
-    /// The retry budget for programs. Their calls should survive a node's restart, or an election in a cluster that spans sites.
+    /// The retry budget for programs. Their calls should survive a node's restart, or an election in a
+    /// cluster that spans sites.
     pub(super) const FOR_PROGRAMS: Self =
         Self { absent: Duration::from_millis(ABSENT_TIMEOUT_MS), without_quorum: Duration::MAX };
 
@@ -179,8 +186,8 @@ impl RetryBudget {
         without_quorum: Duration::from_millis(QUORUM_SHORT_TIMEOUT_MS),
     };
 
-    /// The retry budget for scripts. Calls fail quickly without a quorum, but wait longer for a node to accept connections,
-    /// because a script may have just started that node.
+    /// The retry budget for scripts. Calls fail quickly without a quorum, but wait longer for a node to
+    /// accept connections, because a script may have just started that node.
     pub(super) const FOR_SCRIPTS: Self = Self { absent: Self::FOR_PROGRAMS.absent, ..Self::INTERACTIVE };
 }
 
@@ -261,7 +268,8 @@ impl Http {
         self.cluster.id()
     }
 
-    /// Makes one attempt to send the request to `address`, and calls `on_data` for each chunk of the response body.
+    /// Makes one attempt to send the request to `address`, and calls `on_data` for each chunk of the response
+    /// body.
     async fn attempt(&self, pool: &Pool, call: &Call, address: &Address, on_data: impl Fn()) -> Attempt {
         let mut request = self.request(call, address);
         let connection = capture_connection(&mut request);
@@ -307,8 +315,8 @@ impl Http {
     }
 }
 
-/// Classifies an error that occurred before the response headers arrived: either the request was never sent, or it may have been
-/// sent and got no answer.
+/// Classifies an error that occurred before the response headers arrived: either the request was never sent,
+/// or it may have been sent and got no answer.
 fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
     let reason = with_causes(error);
     if refuses_certificate(error) {
@@ -329,8 +337,8 @@ async fn read_body(
 ) -> Result<Attempt, Attempt> {
     let status = response.status();
     if let Some(mismatch) = mismatch.filter(|_| status.is_success()) {
-        // A node of the wrong cluster has answered with success. The status alone shows that this node ran the request, so skip
-        // reading the body.
+        // A node of the wrong cluster has answered with success. The status alone shows that this node ran
+        // the request, so skip reading the body.
         return Ok(Attempt::OtherCluster { mismatch, status, body: Bytes::new() });
     }
     let body = Limited::new(

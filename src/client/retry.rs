@@ -1,7 +1,7 @@
 //! Classifies the outcome of one attempt to send a request, and decides whether to retry.
 //!
-//! For a write, the main question is whether it may have taken effect. It has not if no node received it, or if the response is
-//! a definite refusal. In every other case, it may have.
+//! For a write, the main question is whether it may have taken effect. It has not if no node received it, or
+//! if the response is a definite refusal. In every other case, it may have.
 
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
@@ -57,12 +57,12 @@ pub(super) enum RetryDecision<R> {
 /// How likely a retry at the same node is to succeed. The variants are ordered from least to most likely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RetryOutlook {
-    /// A retry will not help. For example, the cluster is not bootstrapped, the node was removed, or this user may not use the
-    /// node's Unix socket.
+    /// A retry will not help. For example, the cluster is not bootstrapped, the node was removed, or this
+    /// user may not use the node's Unix socket.
     #[default]
     None,
-    /// A retry is unlikely to help: the address accepts no connections, or the node has already waited for its full timeout
-    /// without success.
+    /// A retry is unlikely to help: the address accepts no connections, or the node has already waited for
+    /// its full timeout without success.
     Little,
     /// The failure may be transient, so the next attempt may succeed.
     Fair,
@@ -81,7 +81,8 @@ pub(super) struct Again {
 }
 
 impl Again {
-    /// Turns a node's refusal into a failure that may be retried, because another member may accept the request.
+    /// Turns a node's refusal into a failure that may be retried, because another member may accept the
+    /// request.
     pub(super) fn after(error: ClientError) -> Self {
         Self { reason: error.to_string(), error: Some(error), leader: None, unsure: false }
     }
@@ -98,7 +99,8 @@ impl Again {
         }
     }
 
-    /// Whether the failure came from a node that is still a member of the client's cluster, and so may serve the request later.
+    /// Whether the failure came from a node that is still a member of the client's cluster, and so may serve
+    /// the request later.
     pub(super) fn is_from_member(&self) -> bool {
         matches!(&self.error, Some(ClientError::Refused { error, .. })
             if is_retryable(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
@@ -138,8 +140,8 @@ pub(super) fn judge<R: DeserializeOwned>(
     }
     match refusal {
         Ok(form) => judge_refusal(address, form.error),
-        // A 5xx response that is not in Aspen's error format probably comes from a proxy. The proxy may have passed the request
-        // on to a node, so the outcome is unknown.
+        // A 5xx response that is not in Aspen's error format probably comes from a proxy. The proxy may have
+        // passed the request on to a node, so the outcome is unknown.
         Err(_) if status.is_server_error() => {
             let reason = "the body is not an Aspen error".to_owned();
             let error = Some(not_understood(address, status, reason.clone()));
@@ -167,8 +169,8 @@ pub(super) fn judge_stream(
     }
 }
 
-/// Decides whether a response from `/readyz` shows that the node belongs to a cluster, ready or not. If so, the attempt succeeds
-/// with the node's address. Otherwise it may be retried.
+/// Decides whether a response from `/readyz` shows that the node belongs to a cluster, ready or not. If so,
+/// the attempt succeeds with the node's address. Otherwise it may be retried.
 pub(super) fn judge_membership(
     _: Option<StatusCode>,
     address: &Address,
@@ -188,9 +190,9 @@ pub(super) fn judge_membership(
     })
 }
 
-/// Handles a response from a node of the wrong cluster. The attempt always counts as failed, and may be retried. The response is
-/// inspected only to learn whether the wrong cluster may have run the request. That can happen if the client sent the request
-/// before it knew its own cluster's ID.
+/// Handles a response from a node of the wrong cluster. The attempt always counts as failed, and may be
+/// retried. The response is inspected only to learn whether the wrong cluster may have run the request. That
+/// can happen if the client sent the request before it knew its own cluster's ID.
 fn judge_other_cluster<R>(
     address: &Address,
     mismatch: ClusterMismatch,

@@ -1,9 +1,10 @@
 //! A pool of client sessions, which make writes safe to retry.
 //!
-//! Each write carries a session ID and a sequence number. The cluster applies each such pair only once, provided that a session
-//! has at most one write in flight. So every write in flight takes a slot with a session of its own. Once the write's outcome is
-//! known, the session is reused for another write, with the next sequence number. If the outcome is unknown, or the call was
-//! cancelled, the session is discarded, because the write may still arrive.
+//! Each write carries a session ID and a sequence number. The cluster applies each such pair only once,
+//! provided that a session has at most one write in flight. So every write in flight takes a slot with a
+//! session of its own. Once the write's outcome is known, the session is reused for another write, with the
+//! next sequence number. If the outcome is unknown, or the call was cancelled, the session is discarded,
+//! because the write may still arrive.
 //!
 //! # Invariants
 //!
@@ -52,7 +53,8 @@ impl SessionPool {
         SessionSlot { session: Session { last_sequence, ..session }, _permit: permit }
     }
 
-    /// Returns the slot's session to the pool, for another write. Call it only if the outcome of the slot's write is known.
+    /// Returns the slot's session to the pool, for another write. Call it only if the outcome of the slot's
+    /// write is known.
     pub(super) fn settle(&self, slot: SessionSlot<'_>) {
         let mut idle = self.lock();
         assert!(idle.len() < SESSION_SLOTS_MAX_COUNT, "there are no more sessions than slots");
@@ -65,9 +67,9 @@ impl SessionPool {
 }
 
 impl SessionSlot<'_> {
-    /// Returns the session ID and sequence number to send with this slot's write, which make the write safe to retry. The result
-    /// also carries `since`, a revision that the client has seen. The cluster needs that revision in case it has forgotten the
-    /// session.
+    /// Returns the session ID and sequence number to send with this slot's write, which make the write safe
+    /// to retry. The result also carries `since`, a revision that the client has seen. The cluster needs that
+    /// revision in case it has forgotten the session.
     pub(super) fn session(&self, since: Revision) -> aspen_model::Session {
         aspen_model::Session::of(self.session.id, self.session.last_sequence, since)
     }

@@ -177,7 +177,8 @@ async fn first_write_takes_its_revision_from_a_member_that_serves() {
         let unavailable = listener.local_addr().unwrap();
         let router = Router::new().fallback(move || async move { (StatusCode::SERVICE_UNAVAILABLE, body) });
         tokio::spawn(async move { axum::serve(listener, router).await });
-        // This answer fits both a read and a write, because a slow health check may make the read unnecessary.
+        // This answer fits both a read and a write, because a slow health check may make the read
+        // unnecessary.
         let answer = json!({
             "revision": FIRST_SEEN, "kvs": [], "more": false,
             "succeeded": true, "results": [{"put": {}}], "replayed": false,

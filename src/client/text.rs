@@ -1,7 +1,9 @@
-//! Decodes and cleans up text files as editors, mail programs and Windows save them, for example in UTF-16 or with a byte order mark.
+//! Decodes and cleans up text files as editors, mail programs and Windows save them, for example in UTF-16 or
+//! with a byte order mark.
 //!
-//! Every text file from an operator is read through this module. The result is the same as for plain UTF-8, or an error that
-//! names the cause. Keys and values of the store are bytes, and must never pass through this module.
+//! Every text file from an operator is read through this module. The result is the same as for plain UTF-8,
+//! or an error that names the cause. Keys and values of the store are bytes, and must never pass through this
+//! module.
 //!
 //! # Invariants
 //!
@@ -17,7 +19,8 @@ use serde::de::{DeserializeOwned, Error as _};
 #[cfg(test)]
 mod tests;
 
-/// The opening and closing quotes that may surround a pasted secret, including the curly quotes of word processors.
+/// The opening and closing quotes that may surround a pasted secret, including the curly quotes of word
+/// processors.
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
 
 /// Why bytes cannot be decoded as text.
@@ -70,15 +73,15 @@ fn validate(bytes: &[u8]) -> Result<&str, EncodingError> {
     })
 }
 
-/// Converts UTF-16 to UTF-8, and removes any byte order mark. Input that is neither UTF-16 nor UTF-32 is borrowed, without a
-/// check that it is valid UTF-8.
+/// Converts UTF-16 to UTF-8, and removes any byte order mark. Input that is neither UTF-16 nor UTF-32 is
+/// borrowed, without a check that it is valid UTF-8.
 ///
 /// # Errors
 ///
 /// The bytes are UTF-32, or invalid UTF-16.
 pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
-    // If there is no byte order mark, detect the encoding from the zero bytes that pad a leading ASCII character in UTF-16 and
-    // UTF-32. UTF-8 text has no zero bytes.
+    // If there is no byte order mark, detect the encoding from the zero bytes that pad a leading ASCII
+    // character in UTF-16 and UTF-32. UTF-8 text has no zero bytes.
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
         [0xff, 0xfe, 0, 0, ..]
@@ -113,10 +116,11 @@ pub fn content_lines(text: &str) -> impl Iterator<Item = &str> + Clone {
     lines(text).filter(|line| !line.starts_with('#'))
 }
 
-/// Returns the secrets in a file with one secret on each line, such as a file of tokens. A secret may contain any character.
+/// Returns the secrets in a file with one secret on each line, such as a file of tokens. A secret may contain
+/// any character.
 ///
-/// Lines that begin with `#` are normally skipped as comments. But a generated secret can begin with `#`, so if every line
-/// begins with `#` and looks like a generated secret, all lines are returned.
+/// Lines that begin with `#` are normally skipped as comments. But a generated secret can begin with `#`, so
+/// if every line begins with `#` and looks like a generated secret, all lines are returned.
 pub fn secret_lines(text: &str) -> Vec<&str> {
     if lines(text).all(|line| line.starts_with('#') && looks_generated(line)) {
         return lines(text).collect();
@@ -124,8 +128,8 @@ pub fn secret_lines(text: &str) -> Vec<&str> {
     content_lines(text).collect()
 }
 
-/// Whether a line looks like a generated secret. It must have no space. When it is split at `-`, `_` and `.`, some part must be
-/// at least 10 bytes long and contain a digit.
+/// Whether a line looks like a generated secret. It must have no space. When it is split at `-`, `_` and `.`,
+/// some part must be at least 10 bytes long and contain a digit.
 fn looks_generated(line: &str) -> bool {
     let is_no_word = |part: &str| part.len() >= 10 && part.contains(|c: char| c.is_ascii_digit());
     !line.contains(is_blank) && line.split(['-', '_', '.']).any(is_no_word)
@@ -140,15 +144,15 @@ fn unquoted(text: &str) -> Option<&str> {
     QUOTES.iter().find_map(|&(open, close)| text.strip_prefix(open)?.strip_suffix(close))
 }
 
-/// Cleans up a pasted cryptographic key or join ticket in hex or base32, so that it reads as Aspen printed it. Removes comment
-/// lines, line breaks, spaces and surrounding quotes, and converts it to lower case.
+/// Cleans up a pasted cryptographic key or join ticket in hex or base32, so that it reads as Aspen printed
+/// it. Removes comment lines, line breaks, spaces and surrounding quotes, and converts it to lower case.
 pub fn encoded_word(text: &str) -> String {
     let word: String = content_lines(text).flat_map(str::chars).filter(|c| !is_blank(*c)).collect();
     unquoted(&word).unwrap_or(&word).to_ascii_lowercase()
 }
 
-/// Finds the first non-ASCII character in `text` that is invisible or looks like an ASCII character. Returns a message that
-/// names the character and says how to fix it.
+/// Finds the first non-ASCII character in `text` that is invisible or looks like an ASCII character. Returns
+/// a message that names the character and says how to fix it.
 pub fn lookalike(text: &str) -> Option<String> {
     text.chars().find_map(describe_lookalike)
 }
@@ -172,27 +176,30 @@ fn describe_lookalike(c: char) -> Option<String> {
 /// # Errors
 /// The parser's error, as [`explain_json`] returns it.
 pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    // If the bytes cannot be converted to UTF-8, parse them unchanged. The JSON parser then fails with an error that includes
-    // the position.
+    // If the bytes cannot be converted to UTF-8, parse them unchanged. The JSON parser then fails with an
+    // error that includes the position.
     let json = to_utf8(bytes).unwrap_or(Cow::Borrowed(bytes));
     serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
 }
 
-/// Adds an explanation to a syntax error in `json`, if the error was caused by the text's encoding or by a [`lookalike`] character.
+/// Adds an explanation to a syntax error in `json`, if the error was caused by the text's encoding or by a
+/// [`lookalike`] character.
 pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error {
     if !error.is_syntax() {
         return error;
     }
     let cause = match to_utf8(json).and_then(|_| validate(json)) {
         Err(encoding) => Some(encoding.to_string()),
-        // Look at the character where the parser stopped. The error's line and column start at 1, and the column counts bytes.
+        // Look at the character where the parser stopped. The error's line and column start at 1, and the
+        // column counts bytes.
         Ok(text) => (text.split('\n').nth(error.line().saturating_sub(1)))
             .and_then(|line| line.get(error.column().checked_sub(1)?..)?.chars().next())
             .and_then(describe_lookalike)
             .map(|found| format!("found {found}")),
     };
     match cause {
-        // `custom` parses the line and column from the end of the message, so the parser's error must come last.
+        // `custom` parses the line and column from the end of the message, so the parser's error must come
+        // last.
         Some(cause) => serde_json::Error::custom(format!("{cause}. The parser reports: {error}")),
         None => error,
     }

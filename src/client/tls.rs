@@ -33,7 +33,8 @@ use crate::{Address, text};
 /// Maximum size of a PEM file. It is about fifty times the size of the bundle of all public CA certificates.
 const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Timeout for connecting to one address. After this long, trying the next address is more promising than waiting.
+/// Timeout for connecting to one address. After this long, trying the next address is more promising than
+/// waiting.
 pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
 
 /// Returns the TLS cryptography provider. Both this client and the node's client port use it.
@@ -82,25 +83,27 @@ impl TlsFileError {
         Self::new(key, format!("it is not a key for the certificate in {} ({error})", certificate.display()))
     }
 
-    /// The error for a malformed certificate. `before` is the number of certificates that precede it in the file.
+    /// The error for a malformed certificate. `before` is the number of certificates that precede it in the
+    /// file.
     fn of_entry(path: &Path, before: usize) -> Self {
         Self::new(path, format!("its certificate number {} is truncated or malformed", before + 1))
     }
 
-    /// The error for a file that lacks the `expected` item in PEM format. The PEM parser's own message is left out, because it
-    /// may quote a line of a secret.
+    /// The error for a file that lacks the `expected` item in PEM format. The PEM parser's own message is
+    /// left out, because it may quote a line of a secret.
     fn of_pem(path: &Path, expected: &str) -> Self {
         Self::new(path, format!("it contains no {expected} in PEM format"))
     }
 }
 
-/// Reads a PEM file, removes byte order marks, and trims each line. Otherwise the PEM parser would silently skip a section whose
-/// `BEGIN` line is indented or starts with a byte order mark. Text between the sections may be in any encoding.
+/// Reads a PEM file, removes byte order marks, and trims each line. Otherwise the PEM parser would silently
+/// skip a section whose `BEGIN` line is indented or starts with a byte order mark. Text between the sections
+/// may be in any encoding.
 fn read_pem(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     let bytes = text::read_bytes(path, PEM_FILE_MAX_BYTES).map_err(|error| TlsFileError::new(path, error))?;
     let bytes = text::to_utf8(&bytes).map_err(|error| TlsFileError::new(path, error))?;
-    // Insert a line break where a `BEGIN` line directly follows an `END` line. That happens when `cat` joins PEM files that lack
-    // a final line break.
+    // Insert a line break where a `BEGIN` line directly follows an `END` line. That happens when `cat` joins
+    // PEM files that lack a final line break.
     let saved = String::from_utf8_lossy(&bytes)
         .replace('\u{feff}', "")
         .replace("----------BEGIN ", "-----\n-----BEGIN ");
@@ -129,13 +132,13 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
         .map_err(|_| TlsFileError::of_pem(path, "unencrypted private key"))
 }
 
-/// Combines a certificate chain from [`read_certificates`] and its private key into a TLS identity. Unlike rustls's own check,
-/// this accepts X.509 version 1 and any extension.
+/// Combines a certificate chain from [`read_certificates`] and its private key into a TLS identity. Unlike
+/// rustls's own check, this accepts X.509 version 1 and any extension.
 ///
 /// # Errors
 ///
-/// If the key does not match the certificate, or either is malformed. [`TlsFileError::of_pair`] turns the error into one that
-/// names the faulty file.
+/// If the key does not match the certificate, or either is malformed. [`TlsFileError::of_pair`] turns the
+/// error into one that names the faulty file.
 pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -143,8 +146,8 @@ pub fn identity(
     possession::pair(chain, key, &provider())
 }
 
-/// Reads CA certificates into a trust store. Unlike [`CaFile`], the store trusts each certificate as an issuer, regardless of
-/// its dates and constraints.
+/// Reads CA certificates into a trust store. Unlike [`CaFile`], the store trusts each certificate as an
+/// issuer, regardless of its dates and constraints.
 ///
 /// # Errors
 ///
@@ -157,8 +160,8 @@ pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
     Ok(authorities)
 }
 
-/// Whether the error shows that a node refused the client's certificate. If so, the node has not read the request, although with
-/// TLS 1.3 the client may already have sent it.
+/// Whether the error shows that a node refused the client's certificate. If so, the node has not read the
+/// request, although with TLS 1.3 the client may already have sent it.
 pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, DecryptError, UnknownCA,
@@ -187,8 +190,8 @@ pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
 pub struct Connector(pub HttpsConnector<HttpConnector>);
 
 impl Connector {
-    /// Creates a connector from the PEM files in `files`. If `files` has no CA file, loads the system's CAs, but only if one of
-    /// `addresses` uses TLS.
+    /// Creates a connector from the PEM files in `files`. If `files` has no CA file, loads the system's CAs,
+    /// but only if one of `addresses` uses TLS.
     ///
     /// # Errors
     ///
@@ -216,8 +219,8 @@ impl Connector {
         }))
     }
 
-    /// Creates a connector that trusts only one certificate: the first in the file `pinned`. That certificate's names, dates and
-    /// CA are not checked.
+    /// Creates a connector that trusts only one certificate: the first in the file `pinned`. That
+    /// certificate's names, dates and CA are not checked.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -257,8 +260,8 @@ impl Connector {
             }
         };
         config.alpn_protocols = protocols;
-        // Disable TLS session resumption. A resumed session skips the certificate check and can itself be resumed, so a
-        // certificate could stay accepted after it has expired.
+        // Disable TLS session resumption. A resumed session skips the certificate check and can itself be
+        // resumed, so a certificate could stay accepted after it has expired.
         config.resumption = Resumption::disabled();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);

@@ -1,7 +1,7 @@
 //! The bearer token that clients send to the HTTP API and that nodes check.
 //!
-//! The token is read from a file, never from a command line or an environment variable. `Debug` output hides the token, so that
-//! it stays out of logs. Tokens are compared in constant time.
+//! The token is read from a file, never from a command line or an environment variable. `Debug` output hides
+//! the token, so that it stays out of logs. Tokens are compared in constant time.
 
 use std::fmt;
 use std::io;
@@ -54,7 +54,8 @@ pub enum HttpTokenError {
 }
 
 impl HttpToken {
-    /// Creates a token from `token`, after trimming the white space around it and validating its length and characters.
+    /// Creates a token from `token`, after trimming the white space around it and validating its length and
+    /// characters.
     ///
     /// # Errors
     ///
@@ -70,9 +71,9 @@ impl HttpToken {
         }
     }
 
-    /// Reads a token from the file's first line that is not a comment. If that yields no valid token, tries the first non-empty
-    /// line, because a token may begin with `#`. Later lines are ignored: while a node's token is being rotated, its file holds
-    /// a second token.
+    /// Reads a token from the file's first line that is not a comment. If that yields no valid token, tries
+    /// the first non-empty line, because a token may begin with `#`. Later lines are ignored: while a node's
+    /// token is being rotated, its file holds a second token.
     ///
     /// # Errors
     ///
@@ -83,15 +84,16 @@ impl HttpToken {
         let first = text::lines(&saved).next().unwrap_or_default();
         match text::content_lines(&saved).next().map(Self::new) {
             Some(Ok(token)) => Ok(token),
-            // The first non-comment line is not a valid token. The real token may begin with `#` and so look like a comment,
-            // with a note below it. So try the file's very first line.
+            // The first non-comment line is not a valid token. The real token may begin with `#` and so look
+            // like a comment, with a note below it. So try the file's very first line.
             Some(Err(error)) => Self::new(first).map_err(|_| error),
             None if first.is_empty() => Self::new(first),
             None => Self::new(first).map_err(|_| unreadable(io::Error::other("it has only comments"))),
         }
     }
 
-    /// Whether the token is enclosed in quotes. The quotes count as part of the token, which the operator rarely intends.
+    /// Whether the token is enclosed in quotes. The quotes count as part of the token, which the operator
+    /// rarely intends.
     pub fn is_quoted(&self) -> bool {
         text::is_quoted(&self.0)
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::fs;
 use tokio::net::UnixStream;
 
-/// The start of the error message when permission to use the socket is denied. Callers detect that case by searching for this
-/// text, because the public error type has no field for it.
+/// The start of the error message when permission to use the socket is denied. Callers detect that case by
+/// searching for this text, because the public error type has no field for it.
 const DENIED: &str = "this user may not use the socket";
 
-/// Pause before the single retry after a "permission denied" error. The error may be temporary, because a starting node sets the
-/// socket's group and mode just after creating it.
+/// Pause before the single retry after a "permission denied" error. The error may be temporary, because a
+/// starting node sets the socket's group and mode just after creating it.
 const DENIAL_RETRY_MS: u64 = 50;
 
 /// The group write bit of a file mode. On a Unix socket, it lets the group's members connect.
@@ -33,14 +33,14 @@ pub(super) async fn connect(path: &str) -> io::Result<UnixStream> {
     }
 }
 
-/// Whether `reason`, the message of a failed connection, says that permission to use the socket was denied. A retry would not
-/// help then.
+/// Whether `reason`, the message of a failed connection, says that permission to use the socket was denied. A
+/// retry would not help then.
 pub(super) fn is_denial(reason: &str) -> bool {
     denial(reason).is_some()
 }
 
-/// Returns the "socket permission denied" part of the error message `reason`, without the HTTP library's text before it. Returns
-/// `None` if `reason` describes another error.
+/// Returns the "socket permission denied" part of the error message `reason`, without the HTTP library's text
+/// before it. Returns `None` if `reason` describes another error.
 pub(super) fn denial(reason: &str) -> Option<&str> {
     reason.find(DENIED).map(|start| &reason[start..])
 }
@@ -50,7 +50,8 @@ async fn who_may(path: &str) -> String {
     if file.mode() & GROUP_WRITE == 0 {
         return format!("only its owner, uid {}, may", file.uid());
     }
-    // Look up the group's name in `/etc/group` directly, because a static binary cannot load the C library's name services.
+    // Look up the group's name in `/etc/group` directly, because a static binary cannot load the C library's
+    // name services.
     let groups = fs::read_to_string("/etc/group").await.unwrap_or_default();
     let gid = file.gid().to_string();
     format!("it is for the group {}", group_name(&groups, &gid).unwrap_or(&gid))

@@ -1,8 +1,9 @@
-//! Classifies why an attempt got no answer. No other module may search the reason of such a failure for a library's
-//! phrases.
+//! Classifies why an attempt got no answer. No other module may search the reason of such a failure for a
+//! library's phrases.
 //!
-//! The released type `ClientError::Unreachable` holds its reason as text, and cannot get another field. The phrases of
-//! the system and of libraries are therefore listed here, and the tests compare them with their real sources.
+//! The released type `ClientError::Unreachable` holds its reason as text, and cannot get another field. The
+//! phrases of the system and of libraries are therefore listed here, and the tests compare them with their
+//! real sources.
 
 /// Why no node answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// Makes all members measure their load for the duration in `form`, broken down by client and by key prefix. This works
-    /// without a quorum.
+    /// Makes all members measure their load for the duration in `form`, broken down by client and by key
+    /// prefix. This works without a quorum.
     ///
     /// # Errors
     ///
@@ -16,7 +16,8 @@ impl KvClient {
         self.send(self.slow_call("/top", to_json(form), Repeat::Freely)).await
     }
 
-    /// Returns how much space the keys under a prefix and their history take. The node reads all of those keys to compute this.
+    /// Returns how much space the keys under a prefix and their history take. The node reads all of those
+    /// keys to compute this.
     ///
     /// # Errors
     ///

@@ -16,8 +16,8 @@ use crate::gateway::Subject;
 use crate::request::{Call, Deadline, Repeat};
 use crate::token::HttpToken;
 
-/// One type for parsing any reply about users and roles. All fields have defaults, because each reply uses only some, and etcd's
-/// JSON gateway omits empty ones.
+/// One type for parsing any reply about users and roles. All fields have defaults, because each reply uses
+/// only some, and etcd's JSON gateway omits empty ones.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Listed {
@@ -48,8 +48,9 @@ fn base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error>
 }
 
 impl KvClient {
-    /// Logs in now instead of at the first request, and returns the resulting bearer token. Returns `None` if the cluster has
-    /// authentication disabled. A client without a user name and password just returns its configured token, if any.
+    /// Logs in now instead of at the first request, and returns the resulting bearer token. Returns `None` if
+    /// the cluster has authentication disabled. A client without a user name and password just returns its
+    /// configured token, if any.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,7 +1,7 @@
 //! Watches, which stream changes to keys. Any member can serve a watch.
 //!
-//! If that member fails, the watch resumes at another member, after the last revision that it returned. So a watch misses no
-//! change and returns none twice.
+//! If that member fails, the watch resumes at another member, after the last revision that it returned. So a
+//! watch misses no change and returns none twice.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,11 +18,12 @@ use tokio::time::Instant;
 use super::request::{Call, Repeat};
 use super::{Address, ClientError, KvClient};
 
-/// Time without data after which the watch moves to another member. A member sends something at least every 5 s.
+/// Time without data after which the watch moves to another member. A member sends something at least every 5
+/// s.
 const UNRESPONSIVE_AFTER_MS: u64 = 10_000;
 
-/// Time that an interrupted watch tries to reconnect before it calls the `on_lost` callback of `next_reporting`. It is longer
-/// than an election, so that an election alone is not reported.
+/// Time that an interrupted watch tries to reconnect before it calls the `on_lost` callback of
+/// `next_reporting`. It is longer than an election, so that an election alone is not reported.
 const RESUME_MAX_MS: u64 = 4_000;
 
 /// The field prefixes in the lines of a server-sent event.
@@ -44,13 +45,13 @@ pub struct Watch {
     client: KvClient,
     /// The path and query of the watch request, without the start revision.
     path: String,
-    /// The revision up to which all changes have been returned to the caller. For a watch without a start revision, it is `None`
-    /// until the first message arrives.
+    /// The revision up to which all changes have been returned to the caller. For a watch without a start
+    /// revision, it is `None` until the first message arrives.
     seen: Option<Revision>,
     has_begun: bool,
     body: Option<(Address, Incoming)>,
-    /// When the member last sent data. This is stored in the watch, so that the timeout for an unresponsive member does not
-    /// restart each time the caller cancels [`Self::next`].
+    /// When the member last sent data. This is stored in the watch, so that the timeout for an unresponsive
+    /// member does not restart each time the caller cancels [`Self::next`].
     received_at: Instant,
     input: BytesMut,
     ready: VecDeque<Message>,
@@ -61,13 +62,14 @@ enum Message {
     Seen(Revision),
     Changes(Changes),
     Error(Box<ErrorForm>),
-    /// An event whose changes cannot be decoded. It causes an error, because skipping it would lose changes silently.
+    /// An event whose changes cannot be decoded. It causes an error, because skipping it would lose changes
+    /// silently.
     Invalid,
 }
 
 impl KvClient {
-    /// Creates a watch on one key, on a prefix, or on all keys. The watch starts at the revision `from`, or at the next change
-    /// if `from` is `None`.
+    /// Creates a watch on one key, on a prefix, or on all keys. The watch starts at the revision `from`, or
+    /// at the next change if `from` is `None`.
     ///
     /// # Errors
     ///
@@ -109,13 +111,14 @@ impl Watch {
         self.has_begun
     }
 
-    /// The revision up to which all changes have been returned. It also advances while no watched key changes.
+    /// The revision up to which all changes have been returned. It also advances while no watched key
+    /// changes.
     pub fn revision(&self) -> Option<Revision> {
         self.seen
     }
 
-    /// Makes the watch resume at another member, if there is one. A caller does this if [`Self::revision`] keeps
-    /// lagging behind the revision of a linearizable read.
+    /// Makes the watch resume at another member, if there is one. A caller does this if [`Self::revision`]
+    /// keeps lagging behind the revision of a linearizable read.
     pub fn leave_member(&mut self) {
         if let Some((address, _)) = self.body.take() {
             self.client.inner.http.avoid(&address);
@@ -123,19 +126,20 @@ impl Watch {
         self.ready.clear();
     }
 
-    /// Waits for the next revision that changes a watched key, and returns its changes. The wait has no time limit, and the
-    /// future can be dropped at any time.
+    /// Waits for the next revision that changes a watched key, and returns its changes. The wait has no time
+    /// limit, and the future can be dropped at any time.
     ///
     /// # Errors
     ///
-    /// Fails if a member refuses the watch, for example because compaction has removed changes that the watch has not yet
-    /// returned. Also fails if an event cannot be decoded, or if no member with a leader answers within the client's timeout.
-    /// After an outage, another call resumes without missing a change.
+    /// Fails if a member refuses the watch, for example because compaction has removed changes that the watch
+    /// has not yet returned. Also fails if an event cannot be decoded, or if no member with a leader answers
+    /// within the client's timeout. After an outage, another call resumes without missing a change.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         self.next_reporting(|| {}).await
     }
 
-    /// Like [`Self::next`], but calls `on_lost` if the connection to the member fails and no member resumes the watch within 4 s.
+    /// Like [`Self::next`], but calls `on_lost` if the connection to the member fails and no member resumes
+    /// the watch within 4 s.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -196,7 +200,8 @@ impl Watch {
             self.received_at = Instant::now();
             match frame {
                 Ok(Some(Ok(frame))) => {
-                    // Search only the new bytes for the end of the event, because one event can span thousands of frames.
+                    // Search only the new bytes for the end of the event, because one event can span
+                    // thousands of frames.
                     let mut searched = self.input.len().saturating_sub(1);
                     self.input.extend_from_slice(&frame.into_data().unwrap_or_default());
                     while let Some(end) = self.input[searched..].windows(2).position(|end| end == b"\n\n") {
@@ -204,7 +209,8 @@ impl Watch {
                         self.ready.extend(parse(&event));
                     }
                 }
-                // The member is unresponsive, is stopping, or has lost its leader. The watch resumes at another member.
+                // The member is unresponsive, is stopping, or has lost its leader. The watch resumes at
+                // another member.
                 Ok(None | Some(Err(_))) | Err(_) => self.leave_member(),
             }
         }
@@ -216,8 +222,8 @@ impl Watch {
             path += &format!("&from={}", seen.next());
         }
         let call = self.client.call(Method::GET, path, Bytes::new(), Repeat::Concurrently);
-        // Ask a member that has no leader to refuse the watch. The exception is a new watch on a client with only one address:
-        // even without a leader, that one member can send the history that it has.
+        // Ask a member that has no leader to refuse the watch. The exception is a new watch on a client with
+        // only one address: even without a leader, that one member can send the history that it has.
         let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
         self.client.inner.http.open(&Call { needs_leader, ..call }).await
     }

@@ -1,5 +1,5 @@
-//! The agent, which reports on its node and runs operations on it. Also the `Host` trait, through which the agent reaches the
-//! rest of the node's process.
+//! The agent, which reports on its node and runs operations on it. Also the `Host` trait, through which the
+//! agent reaches the rest of the node's process.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ use serde_json::Value;
 use super::hashes::Hashes;
 use aspen_transport::Dialer;
 
-/// The component that serves administrative calls on a node. It reports the node's state, runs operations such as a snapshot,
-/// and serves leader-only calls such as membership changes.
+/// The component that serves administrative calls on a node. It reports the node's state, runs operations
+/// such as a snapshot, and serves leader-only calls such as membership changes.
 pub struct Agent {
     /// The node's Raft instance.
     pub raft: RaftHandle,
@@ -60,8 +60,8 @@ pub trait Host: Send + Sync + 'static {
     /// Whether the node has been asked to stop.
     fn is_stopping(&self) -> bool;
 
-    /// Returns the state of this node's wait for a restart, or `None` if the node is not waiting to restart. Voters take turns
-    /// so that only one restarts at a time.
+    /// Returns the state of this node's wait for a restart, or `None` if the node is not waiting to restart.
+    /// Voters take turns so that only one restarts at a time.
     fn restart_turn(&self) -> Option<RestartTurn>;
 
     /// The fingerprints of the node's current cluster secret and tokens.

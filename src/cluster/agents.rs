@@ -1,8 +1,9 @@
-//! Calls the agents of all members from this node. An agent reports on its node and runs operations there. This module also
-//! polls the agents, to keep this node's table of the members' reports up to date.
+//! Calls the agents of all members from this node. An agent reports on its node and runs operations there.
+//! This module also polls the agents, to keep this node's table of the members' reports up to date.
 //!
 //! # Invariants
-//! A call ends within the timeout for its kind of request. Calls to different nodes never wait for each other.
+//! A call ends within the timeout for its kind of request. Calls to different nodes never wait for each
+//! other.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,12 +33,13 @@ use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
 
-/// Interval at which the polling loop looks for members that are new or have not answered a poll, and updates the cluster's
-/// time. The cluster's time is the median of the voters' clocks. For about one interval after it starts, a node uses its own
-/// clock instead.
+/// Interval at which the polling loop looks for members that are new or have not answered a poll, and updates
+/// the cluster's time. The cluster's time is the median of the voters' clocks. For about one interval after
+/// it starts, a node uses its own clock instead.
 const CHECK_INTERVAL_MS: u64 = 250;
 
-/// The longer interval that is used instead of `CHECK_INTERVAL_MS` once this node is serving and has read the clocks of all voters.
+/// The longer interval that is used instead of `CHECK_INTERVAL_MS` once this node is serving and has read the
+/// clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
 /// The first release that answers a request for its fingerprints. Earlier ones would drop the call.
@@ -48,7 +50,8 @@ const LOG_FILTER_MAX_BYTES: usize = 1_024;
 
 const _: () = assert!(LOG_FILTER_MAX_BYTES * 8 <= REQUEST_MAX_BYTES);
 
-/// Calls the agent of any member, including this node. A member's agent reports on that member and runs operations there.
+/// Calls the agent of any member, including this node. A member's agent reports on that member and runs
+/// operations there.
 pub struct Agents {
     actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
@@ -61,8 +64,8 @@ impl Agents {
         Self { actors, cluster, replica }
     }
 
-    /// Returns a function that fetches the members' status reports, leaving out members that do not answer. The reconciler,
-    /// which is the leader's task for membership changes, calls that function.
+    /// Returns a function that fetches the members' status reports, leaving out members that do not answer.
+    /// The reconciler, which is the leader's task for membership changes, calls that function.
     pub fn declarations(self: Arc<Self>) -> Poll {
         Arc::new(move || {
             let agents = self.clone();
@@ -73,8 +76,9 @@ impl Agents {
         })
     }
 
-    /// Polls the members forever, to keep this node's table of their status reports up to date. The table decides when to poll
-    /// each member. Also updates the cluster's time (the median of the voters' clocks) from the clock readings in the reports.
+    /// Polls the members forever, to keep this node's table of their status reports up to date. The table
+    /// decides when to poll each member. Also updates the cluster's time (the median of the voters' clocks)
+    /// from the clock readings in the reports.
     pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let agents = &*self;
@@ -103,8 +107,8 @@ impl Agents {
                     tokio::select! {
                         () = &mut pause => break,
                         due = reports.due_calls() => calls.extend(due.into_iter().map(ask)),
-                        // Update the cluster's time only when all calls have ended, because the first member to answer could
-                        // have a wrong clock.
+                        // Update the cluster's time only when all calls have ended, because the first member
+                        // to answer could have a wrong clock.
                         Some(()) = calls.next() => if calls.is_empty() {
                             set_time();
                         },
@@ -136,13 +140,14 @@ impl Agents {
         (view, clock)
     }
 
-    /// Returns each member's report or the reason why it has none, for display to an operator. Cached answers up to `max_age`
-    /// old are reused. Each member's lag is recomputed against the highest committed index that any member reports.
+    /// Returns each member's report or the reason why it has none, for display to an operator. Cached answers
+    /// up to `max_age` old are reused. Each member's lag is recomputed against the highest committed index
+    /// that any member reports.
     async fn answers(&self, status: &ClusterStatus, max_age: Duration) -> Vec<Answer> {
         let mut views = self.replica.reports.answers(max_age).await;
         if status.state == NodeState::Removed {
-            // This node was removed from the cluster, so the members reject its calls. Say so in each failure reason, which
-            // would otherwise wrongly claim that the member has lost its data.
+            // This node was removed from the cluster, so the members reject its calls. Say so in each failure
+            // reason, which would otherwise wrongly claim that the member has lost its data.
             for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
                 "it no longer admits this node".clone_into(reason);
             }
@@ -179,8 +184,9 @@ impl Agents {
     }
 }
 
-/// Converts a member's answer to a report request into a `NodeView`. If the request got no answer, `lost` is called to learn why
-/// the member is unreachable and since when. `lost` returns `None` for this node, which is never unreachable.
+/// Converts a member's answer to a report request into a `NodeView`. If the request got no answer, `lost` is
+/// called to learn why the member is unreachable and since when. `lost` returns `None` for this node, which
+/// is never unreachable.
 fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
     let (unreachable_since_ms, reason) = match answer {
         Ok(AgentReply::Report(report)) => {
@@ -213,11 +219,13 @@ impl NodeAgents for Agents {
         let own = status.node_id;
         let joint_voters = self.cluster.joint_voters();
         let mut answers = self.answers(&status, max_age).await;
-        // If this node is not a member, `answers` lacks its report. Add that report, because it says why this node is not a member.
+        // If this node is not a member, `answers` lacks its report. Add that report, because it says why this
+        // node is not a member.
         if status.members.iter().all(|member| member.node_id != own) {
             answers.push(self.view(own).await);
         }
-        // Fill in missing member names. The reports that were just fetched may have supplied names that `status` lacks.
+        // Fill in missing member names. The reports that were just fetched may have supplied names that
+        // `status` lacks.
         for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
             member.name = self.replica.name_of(member.node_id);
         }
@@ -232,7 +240,8 @@ impl NodeAgents for Agents {
         let chain = &self.replica.chain;
         let timeout = timeout_of(&AgentRequest::Report);
         let exchange = |node_id| async move {
-            // Skip members whose build does not support cluster version 5, because they would drop this call without answering.
+            // Skip members whose build does not support cluster version 5, because they would drop this call
+            // without answering.
             if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
                 && let Some(actor) = self.actors.control_actor_of(node_id)
             {
@@ -245,7 +254,8 @@ impl NodeAgents for Agents {
     async fn measure_load(&self, request: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
         let timeout = request.duration() + timeout_of(&AgentRequest::Activity);
         let measure = |node_id| async move {
-            // Skip members whose build does not support cluster version 5, because they would drop this call without answering.
+            // Skip members whose build does not support cluster version 5, because they would drop this call
+            // without answering.
             let knows_call = node_id == self.actors.own.node_id()
                 || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
             match self.actors.control_actor_of(node_id).filter(|_| knows_call) {

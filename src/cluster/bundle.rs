@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 use super::agent::Agent;
 use super::report;
 
-/// Collects this node's support bundle. Only the list of data files needs the disk, and that list is left out if it takes longer
-/// than `timeout`.
+/// Collects this node's support bundle. Only the list of data files needs the disk, and that list is left out
+/// if it takes longer than `timeout`.
 pub(crate) async fn of(agent: &Agent, timeout: Duration) -> Value {
     let host = &agent.host;
     let mut report = report::of(agent);
     if let Some(declaration) = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut()) {
-        // Remove the short hash of the cluster secret, because a bundle is passed on to people who do not administer the cluster.
+        // Remove the short hash of the cluster secret, because a bundle is passed on to people who do not
+        // administer the cluster.
         declaration.secret_check = None;
     }
     let mut bundle = json!({

@@ -1,26 +1,29 @@
-//! Computes the cluster's time, which is the median of the voters' clocks. The other members' clocks are read from their reports.
+//! Computes the cluster's time, which is the median of the voters' clocks. The other members' clocks are read
+//! from their reports.
 //!
 //! # Invariants
-//! If a member is down, the last reading of its clock is still used, so that its failure does not move the cluster's time.
+//! If a member is down, the last reading of its clock is still used, so that its failure does not move the
+//! cluster's time.
 
 use std::ops::RangeInclusive;
 
 use aspen_model::{ClusterStatus, NodeId, Role};
 use aspen_service::replica::reports::Reports;
 
-/// If this node's clock is within this distance of the median of the voters' clocks, it is used uncorrected as the cluster's
-/// time. Readings of other clocks are inexact anyway, because each is delayed by the network.
+/// If this node's clock is within this distance of the median of the voters' clocks, it is used uncorrected
+/// as the cluster's time. Readings of other clocks are inexact anyway, because each is delayed by the
+/// network.
 const TOLERANCE_MS: u64 = 1_000;
 
-/// Whether this node can compute the cluster's time, which is the median of the voters' clocks. That requires this node to be a
-/// member, and to have a report from every other voter.
+/// Whether this node can compute the cluster's time, which is the median of the voters' clocks. That requires
+/// this node to be a member, and to have a report from every other voter.
 pub(crate) fn are_read(reports: &Reports, status: &ClusterStatus) -> bool {
     status.members.iter().any(|member| member.node_id == status.node_id)
         && other_voters(status).all(|node_id| reports.last(node_id).is_some())
 }
 
-/// Returns the range to which this node must clamp its own clock to get the cluster's time. The clamped time is within
-/// `TOLERANCE_MS` of the median of the voters' clocks.
+/// Returns the range to which this node must clamp its own clock to get the cluster's time. The clamped time
+/// is within `TOLERANCE_MS` of the median of the voters' clocks.
 pub(crate) fn range_ms(reports: &Reports, status: &ClusterStatus) -> RangeInclusive<u64> {
     let now_ms = |node_id: NodeId| {
         let (at, clock_ms) = reports.last(node_id)?.clock?;
@@ -34,11 +37,12 @@ fn other_voters(status: &ClusterStatus) -> impl Iterator<Item = NodeId> {
     voters.map(|member| member.node_id).filter(|node_id| *node_id != status.node_id)
 }
 
-/// Returns the range to which this node must clamp its clock, so that it is within `TOLERANCE_MS` of the voters' median.
-/// `others_ms` holds the other voters' clocks, and this node's own clock counts unless it is a learner.
+/// Returns the range to which this node must clamp its clock, so that it is within `TOLERANCE_MS` of the
+/// voters' median. `others_ms` holds the other voters' clocks, and this node's own clock counts unless it is
+/// a learner.
 ///
-/// With an even number of clocks, the later of the two middle ones is the median. The later one is more likely right, because a
-/// clock without a battery is behind, not ahead.
+/// With an even number of clocks, the later of the two middle ones is the median. The later one is more
+/// likely right, because a clock without a battery is behind, not ahead.
 fn median_range(mut others_ms: Vec<u64>, own: Role) -> RangeInclusive<u64> {
     others_ms.sort_unstable();
     let own_count = usize::from(own != Role::Learner);

@@ -1,14 +1,17 @@
-//! Checks that all members store the same keys and values, by comparing hashes. This finds differences that no checksum reveals.
+//! Checks that all members store the same keys and values, by comparing hashes. This finds differences that
+//! no checksum reveals.
 //!
-//! One member runs the comparison, and goes through the keys chunk by chunk. All members hash a chunk at the same revision,
-//! which is the newest one at that moment. So no member has to retain history, and a comparison of gigabytes continues across
-//! any compaction or restore. At the end, all members receive the outcome, and include it in their reports.
+//! One member runs the comparison, and goes through the keys chunk by chunk. All members hash a chunk at the
+//! same revision, which is the newest one at that moment. So no member has to retain history, and a
+//! comparison of gigabytes continues across any compaction or restore. At the end, all members receive the
+//! outcome, and include it in their reports.
 //!
 //! # Invariants
 //!
-//! - Two members count as different only if their hashes differ at the same log index. A member that lags or fails is left out.
-//! - A member stops its comparison if a member with a lower ID is running one. So each scrub (the periodic check of the disk)
-//!   leads to about one comparison in the whole cluster, instead of one per member.
+//! - Two members count as different only if their hashes differ at the same log index. A member that lags or
+//!   fails is left out.
+//! - A member stops its comparison if a member with a lower ID is running one. So each scrub (the periodic
+//!   check of the disk) leads to about one comparison in the whole cluster, instead of one per member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +27,12 @@ use super::hashes::chunk::{CHUNK_BYTES, Chunk, Hashed};
 use super::hashes::differences::Outcome;
 use super::hashes::{HASH_TIMEOUT, HashCall};
 
-/// Maximum number of attempts to hash one chunk. A member that still sends no hash is then left out of the comparison. An
-/// attempt can fail because a compaction has removed the revision to be hashed.
+/// Maximum number of attempts to hash one chunk. A member that still sends no hash is then left out of the
+/// comparison. An attempt can fail because a compaction has removed the revision to be hashed.
 const ATTEMPTS_MAX_COUNT: usize = 4;
 
-/// Checks that all members store the same keys and values, by asking each for hashes and comparing them on this node.
+/// Checks that all members store the same keys and values, by asking each for hashes and comparing them on
+/// this node.
 #[derive(Clone)]
 pub struct Comparison {
     /// Calls the members' control actors.
@@ -38,13 +42,13 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Compares all members' keys once, and sends the outcome to the members. Pauses between chunks, so that each member reads
-    /// at most about `bytes_per_second`.
+    /// Compares all members' keys once, and sends the outcome to the members. Pauses between chunks, so that
+    /// each member reads at most about `bytes_per_second`.
     pub fn run(&self, bytes_per_second: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let status = self.cluster.status();
-            // Leave out members whose build does not support cluster version 4, because they would drop the hash requests
-            // without answering.
+            // Leave out members whose build does not support cluster version 4, because they would drop the
+            // hash requests without answering.
             let can_hash =
                 |member: &&Member| member.supports_version.is_none_or(|it| it >= ClusterVersion::FOURTH);
             let members: BTreeSet<NodeId> =
@@ -86,16 +90,17 @@ impl Comparison {
         Outcome { compared: BTreeSet::new(), ..outcome }
     }
 
-    /// Asks the members to hash the chunk of keys that starts at `from`, and returns the hashes that can be compared. If the
-    /// hashes differ, has the chunk hashed again once every member has applied a common log index, and drops each hash that
-    /// changed. Members that do not answer are left out too.
+    /// Asks the members to hash the chunk of keys that starts at `from`, and returns the hashes that can be
+    /// compared. If the hashes differ, has the chunk hashed again once every member has applied a common log
+    /// index, and drops each hash that changed. Members that do not answer are left out too.
     async fn hash(
         &self,
         members: &BTreeSet<NodeId>,
         from: Vec<u8>,
         pause: Duration,
     ) -> BTreeMap<NodeId, Hashed> {
-        // Read the revision first and the applied index second. Then any member that has applied this index also has this revision.
+        // Read the revision first and the applied index second. Then any member that has applied this index
+        // also has this revision.
         let (revision, index) =
             (self.cluster.status().revision, self.cluster.status().applied_index.unwrap_or(0));
         let chunk = Chunk { caller: self.actors.own.node_id(), from, revision, index };
@@ -103,9 +108,10 @@ impl Comparison {
         if first.values().zip(first.values().skip(1)).all(|(one, other)| one.digest == other.digest) {
             return first;
         }
-        // The hashes differ, but that may be harmless. Several log entries can contribute to one revision, and the members may
-        // have hashed at different log indexes. So hash again once every member has applied the highest of those indexes. Keep
-        // only the members whose hash did not change: their hash is also valid at exactly that index, so it can be compared.
+        // The hashes differ, but that may be harmless. Several log entries can contribute to one revision,
+        // and the members may have hashed at different log indexes. So hash again once every member has
+        // applied the highest of those indexes. Keep only the members whose hash did not change: their hash
+        // is also valid at exactly that index, so it can be compared.
         let index = first.values().map(|hashed| hashed.index).fold(index, u64::max);
         tokio::time::sleep(pause).await;
         let second = self.call(members, HashCall::Hash(Chunk { index, ..chunk })).await;

@@ -1,10 +1,11 @@
 //! Keeps one `ractor_cluster` session open with each member. Each session has its own iroh connection.
 //!
-//! In each pair of members, the one with the lower ID dials. It dials again whenever the session has ended, because
-//! `ractor_cluster` does not reconnect by itself.
+//! In each pair of members, the one with the lower ID dials. It dials again whenever the session has ended,
+//! because `ractor_cluster` does not reconnect by itself.
 //!
 //! # Invariants
-//! A session and its connection end together. So when the transport disconnects a removed member, that member's session ends too.
+//! A session and its connection end together. So when the transport disconnects a removed member, that
+//! member's session ends too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,23 +25,25 @@ use super::node_server::{ByteStream, Session, Side};
 use aspen_transport::DialFailure;
 use aspen_transport::peer::connection::control::{ControlConnection, ControlProtocol};
 
-/// Capacity of the queue of incoming connections that wait to be served. Each member opens only one connection at a time, so few
-/// ever wait.
+/// Capacity of the queue of incoming connections that wait to be served. Each member opens only one
+/// connection at a time, so few ever wait.
 const ACCEPTED_MAX_COUNT: usize = 64;
 
 /// First pause before the next dial, after a session has ended or a dial has failed. It doubles after each
 /// attempt, up to `RECONNECT_MAX_MS`.
 const RECONNECT_MIN_MS: u64 = 50;
 
-/// Maximum pause between two attempts to dial a member. It must be well below five seconds, which is how long a membership
-/// change waits for a session with a member that has just come back.
+/// Maximum pause between two attempts to dial a member. It must be well below five seconds, which is how long
+/// a membership change waits for a session with a member that has just come back.
 const RECONNECT_MAX_MS: u64 = 1_000;
 
-/// Timeout for the session's QUIC stream to open on a new connection. The member that dialed normally opens it at once.
+/// Timeout for the session's QUIC stream to open on a new connection. The member that dialed normally opens
+/// it at once.
 const STREAM_OPEN_TIMEOUT_MS: u64 = 5_000;
 
-/// Keeps a `ractor_cluster` session open with each member: dials the members with higher IDs, and serves the connections that
-/// the others open. Clones share one queue of accepted connections, and only one clone runs at a time.
+/// Keeps a `ractor_cluster` session open with each member: dials the members with higher IDs, and serves the
+/// connections that the others open. Clones share one queue of accepted connections, and only one clone runs
+/// at a time.
 #[derive(Clone)]
 pub struct Connections {
     cluster: ActorCluster,
@@ -48,14 +51,15 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Returns a new `Connections` and a channel sender. The transport uses the sender to pass in the connections that it accepts.
+    /// Returns a new `Connections` and a channel sender. The transport uses the sender to pass in the
+    /// connections that it accepts.
     pub fn new(cluster: ActorCluster) -> (Self, mpsc::Sender<ControlConnection>) {
         let (queue, accepted) = mpsc::channel(ACCEPTED_MAX_COUNT);
         (Self { cluster, accepted: Arc::new(Mutex::new(accepted)) }, queue)
     }
 
-    /// Keeps a session open with each member, by dialing and by serving accepted connections. Runs until the future is dropped,
-    /// which ends the sessions.
+    /// Keeps a session open with each member, by dialing and by serving accepted connections. Runs until the
+    /// future is dropped, which ends the sessions.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let dialer = &self.cluster.dialer;
@@ -109,16 +113,16 @@ async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection,
         false => ControlProtocol::Actors,
     };
     let dialed = ControlConnection::dial(&cluster.dialer, peer, protocol()).await?;
-    // Check the protocol again. The handshake on this connection may have just revealed that the member was upgraded, and so
-    // needs another protocol.
+    // Check the protocol again. The handshake on this connection may have just revealed that the member was
+    // upgraded, and so needs another protocol.
     if dialed.protocol != protocol() {
         return Err("it was restarted with another version".to_owned().into());
     }
     Ok(dialed)
 }
 
-/// Runs a `ractor_cluster` session or the legacy protocol on a connection to a member, until the session or the connection ends.
-/// Fails only if the session cannot be opened.
+/// Runs a `ractor_cluster` session or the legacy protocol on a connection to a member, until the session or
+/// the connection ends. Fails only if the session cannot be opened.
 async fn serve(cluster: &ActorCluster, control: ControlConnection, side: Side) -> Result<(), String> {
     let (peer, connection) = (control.peer, &control.connection);
     match control.protocol {
@@ -152,7 +156,8 @@ async fn open_session(
     let stream = async {
         match side {
             Side::Opener => connection.open_bi().await,
-            // This also waits for the other side's first message, because QUIC reports a new stream only when data arrives on it.
+            // This also waits for the other side's first message, because QUIC reports a new stream only when
+            // data arrives on it.
             Side::Acceptor => connection.accept_bi().await,
         }
     };

@@ -1,12 +1,14 @@
-//! The control actor of a node, and typed calls to it. Other members call this actor for reports, operations on the node, and
-//! requests to the leader.
+//! The control actor of a node, and typed calls to it. Other members call this actor for reports, operations
+//! on the node, and requests to the leader.
 //!
-//! The actor only dispatches. [`ControlHandler`] carries out each call, and its implementation calls plain functions.
+//! The actor only dispatches. [`ControlHandler`] carries out each call, and its implementation calls plain
+//! functions.
 //!
 //! # Invariants
-//! - Each call runs in a task of its own, so a slow call delays no other. A call continues when its caller gives up.
-//! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at once. Requests for
-//!   a report are exempt from these limits, and do not wait for other calls.
+//! - Each call runs in a task of its own, so a slow call delays no other. A call continues when its caller
+//!   gives up.
+//! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at
+//!   once. Requests for a report are exempt from these limits, and do not wait for other calls.
 //! - Every call has a timeout. If a call was sent and not answered, its outcome is reported as unknown.
 
 use std::sync::{Arc, Mutex};
@@ -31,8 +33,8 @@ use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, Leade
 use super::node_server::NodeServerHandle;
 use super::report_delta::{Base, Encoder};
 
-/// Maximum number of operations, such as snapshots, that the actor runs at once. Calls to the leader have a separate limit of
-/// the same size. Operators and joining nodes make only a few such calls.
+/// Maximum number of operations, such as snapshots, that the actor runs at once. Calls to the leader have a
+/// separate limit of the same size. Operators and joining nodes make only a few such calls.
 pub(crate) const CALLS_MAX_COUNT: usize = 64;
 
 /// Carries out the calls that a node's control actor receives.
@@ -50,12 +52,12 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// Bootstraps a cluster whose only member is this node.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 
-    /// Serves one step of the consistency check that compares the members' keys: hashes a chunk of keys, or stores the check's
-    /// outcome.
+    /// Serves one step of the consistency check that compares the members' keys: hashes a chunk of keys, or
+    /// stores the check's outcome.
     async fn hash(&self, call: HashCall) -> Option<Hashed>;
 
-    /// Stores the caller's progress report for the continuous backup (called a chain), if it is newer than this node's own.
-    /// Returns the newer of the two reports.
+    /// Stores the caller's progress report for the continuous backup (called a chain), if it is newer than
+    /// this node's own. Returns the newer of the two reports.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
     /// The fingerprints of the node's current cluster secret and tokens.
@@ -73,8 +75,8 @@ pub struct ControlRef {
     actor: ActorRef<ControlMessage>,
 }
 
-/// A one-shot channel for supplying a control actor's handler after the actor has started. Calls wait in the actor's mailbox
-/// until the handler arrives.
+/// A one-shot channel for supplying a control actor's handler after the actor has started. Calls wait in the
+/// actor's mailbox until the handler arrives.
 pub struct HandlerSlot(oneshot::Sender<Arc<dyn ControlHandler>>);
 
 impl HandlerSlot {
@@ -110,7 +112,8 @@ impl ControlRef {
         Ok((Self { node_id, actor }, HandlerSlot(slot)))
     }
 
-    /// Returns a handle to the control actor of the member `node_id`, or `None` if this node has no session with that member.
+    /// Returns a handle to the control actor of the member `node_id`, or `None` if this node has no session
+    /// with that member.
     pub fn of(server: &NodeServerHandle, node_id: NodeId) -> Option<Self> {
         Some(Self { node_id, actor: server.actor(node_id, &name_of(node_id))? })
     }
@@ -132,8 +135,9 @@ impl ControlRef {
         self.agent_answer(answer, began)
     }
 
-    /// Asks for the member's status report. To save traffic, the member sends only the differences from `base`, a report that it
-    /// sent earlier. If the member sends a new base report too, that is stored in `base`.
+    /// Asks for the member's status report. To save traffic, the member sends only the differences from
+    /// `base`, a report that it sent earlier. If the member sends a new base report too, that is stored in
+    /// `base`.
     pub(crate) async fn report(&self, base: &mut Option<Base>, timeout: Duration) -> AgentAnswer {
         let known = base.as_ref().map(|base| base.id);
         let began = Instant::now();
@@ -161,11 +165,13 @@ impl ControlRef {
         }
     }
 
-    /// Sends a leader-only request, such as a membership change, to this actor, whose node should be the leader.
+    /// Sends a leader-only request, such as a membership change, to this actor, whose node should be the
+    /// leader.
     ///
     /// # Errors
     ///
-    /// [`ForwardError::Unreachable`] if nothing was sent, and [`ForwardError::NoAnswer`] if the outcome is unknown.
+    /// [`ForwardError::Unreachable`] if nothing was sent, and [`ForwardError::NoAnswer`] if the outcome is
+    /// unknown.
     pub async fn lead(&self, call: LeaderCall, timeout: Duration) -> Result<LeaderAnswer, ForwardError> {
         let node_id = self.node_id;
         let answer = self.call(|reply| ControlMessage::Leader(Json::new(call), reply), timeout).await;
@@ -180,7 +186,8 @@ impl ControlRef {
     ///
     /// # Errors
     ///
-    /// The node's refusal, `KvError::Stopping` if nothing was sent, or [`KvError::OutcomeUnknown`] if no readable answer arrives.
+    /// The node's refusal, `KvError::Stopping` if nothing was sent, or [`KvError::OutcomeUnknown`] if no
+    /// readable answer arrives.
     pub async fn init(&self, timeout: Duration) -> Result<ClusterStatus, ClusterError> {
         let began = Instant::now();
         match self.call(ControlMessage::Init, timeout).await {
@@ -192,14 +199,14 @@ impl ControlRef {
         }
     }
 
-    /// Sends the member one step of the consistency check that compares the members' keys, such as a request to hash a chunk.
-    /// Returns `None` if no hash comes back, for whatever reason.
+    /// Sends the member one step of the consistency check that compares the members' keys, such as a request
+    /// to hash a chunk. Returns `None` if no hash comes back, for whatever reason.
     pub(crate) async fn hash(&self, call: HashCall, timeout: Duration) -> Option<Hashed> {
         self.call(|reply| ControlMessage::Hash(Json::new(call), reply), timeout).await.ok()?
     }
 
-    /// Exchanges progress reports for the continuous backup (called a chain): sends this node's report `own`, and returns the
-    /// member's. Returns `None` if no report comes back, for whatever reason.
+    /// Exchanges progress reports for the continuous backup (called a chain): sends this node's report `own`,
+    /// and returns the member's. Returns `None` if no report comes back, for whatever reason.
     pub(crate) async fn chain(&self, own: Option<ChainReport>, timeout: Duration) -> Option<ChainReport> {
         self.call(|reply| ControlMessage::Chain(Json::new(own), reply), timeout).await.ok()?
     }
@@ -209,7 +216,8 @@ impl ControlRef {
         self.call(|reply| ControlMessage::Top(Json::new(request), reply), timeout).await.ok()?
     }
 
-    /// Asks for the fingerprints of the member's secrets. Returns `None` if it has sent none, for whatever reason.
+    /// Asks for the fingerprints of the member's secrets. Returns `None` if it has sent none, for whatever
+    /// reason.
     pub(crate) async fn fingerprints(&self, timeout: Duration) -> Option<Fingerprints> {
         self.call(ControlMessage::Fingerprints, timeout).await.ok()
     }
@@ -346,8 +354,8 @@ async fn operate(
         permits.try_acquire().map_err(|_| AgentError::Busy { node_id, in_work: CALLS_MAX_COUNT })?;
     tracing::info!("operator request for node {node_id}: {request:?}");
     let answer = handler.operate(request).await;
-    // Replace an oversized answer with an error. Sending it would exceed the session's frame size limit, which would end the
-    // session and all other calls on it.
+    // Replace an oversized answer with an error. Sending it would exceed the session's frame size limit,
+    // which would end the session and all other calls on it.
     if serde_json::to_vec(&answer).is_ok_and(|bytes| bytes.len() > ANSWER_MAX_BYTES) {
         let reason = format!("it exceeds the limit of {}", ByteSize(ANSWER_MAX_BYTES as u64));
         return Err(AgentError::Failed { node_id, what: "sending the response".to_owned(), reason });
@@ -355,7 +363,8 @@ async fn operate(
     answer
 }
 
-/// Returns the error for a request that this build cannot decode, for example because a node of a different version sent it.
+/// Returns the error for a request that this build cannot decode, for example because a node of a different
+/// version sent it.
 pub(crate) fn not_understood(node_id: NodeId, reason: String) -> AgentError {
     AgentError::NotUnderstood { node_id, version: env!("CARGO_PKG_VERSION").to_owned(), reason }
 }
@@ -370,9 +379,10 @@ async fn lead(
     let LeaderCall { from, request } = call.map_err(unknown)?;
     let what = describe(&request).ok_or_else(|| unknown("it is not a control call".to_owned()))?;
     let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
-    // Log the call, except in two cases that would flood the log. The first is that this node is not the leader: it refuses the
-    // call, and the caller retries many times a second. The second is `Apply`, which a machine keeps sending while it waits for
-    // a node ID. The leader's membership reconciler already logs why that machine must wait.
+    // Log the call, except in two cases that would flood the log. The first is that this node is not the
+    // leader: it refuses the call, and the caller retries many times a second. The second is `Apply`, which a
+    // machine keeps sending while it waits for a node ID. The leader's membership reconciler already logs why
+    // that machine must wait.
     if handler.is_leader() && !matches!(request, ForwardRequest::Apply(_)) {
         let from =
             from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));
@@ -381,8 +391,8 @@ async fn lead(
     handler.lead(request).await
 }
 
-/// Describes an administrative request, such as a membership change, for the log and without secrets. Returns `None` for
-/// requests that the control actor does not serve, such as reads and writes.
+/// Describes an administrative request, such as a membership change, for the log and without secrets. Returns
+/// `None` for requests that the control actor does not serve, such as reads and writes.
 fn describe(request: &ForwardRequest) -> Option<String> {
     Some(match request {
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {

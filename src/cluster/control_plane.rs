@@ -1,9 +1,9 @@
 //! Sends calls from one node to the control actor of any member.
 //!
 //! # Invariants
-//! A call to a control actor never opens a connection. If there is no session with the member, the call fails at once, and its
-//! error says that nothing was sent. Members on release 0.1.1 have no control actor, and are called through the `legacy` module
-//! instead.
+//! A call to a control actor never opens a connection. If there is no session with the member, the call fails
+//! at once, and its error says that nothing was sent. Members on release 0.1.1 have no control actor, and are
+//! called through the `legacy` module instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use super::node_server::NodeServerHandle;
 use super::reachability::{Lost, Reachability};
 use aspen_transport::{DialFailure, Dialer};
 
-/// A handle for calling any member's control actor, which serves status reports and administrative operations. Holds this node's
-/// own control actor and its `ractor_cluster` server. Clones share both.
+/// A handle for calling any member's control actor, which serves status reports and administrative
+/// operations. Holds this node's own control actor and its `ractor_cluster` server. Clones share both.
 #[derive(Clone)]
 pub struct ActorCluster {
     /// This node's control actor.
@@ -39,24 +39,24 @@ pub struct ActorCluster {
 }
 
 impl ActorCluster {
-    /// Starts this node's control actor and its `ractor_cluster` server. The actor's handler must be supplied later through the
-    /// returned slot. No sessions with other members are opened here: [`Connections`](super::connections::Connections) does
-    /// that.
+    /// Starts this node's control actor and its `ractor_cluster` server. The actor's handler must be supplied
+    /// later through the returned slot. No sessions with other members are opened here:
+    /// [`Connections`](super::connections::Connections) does that.
     ///
     /// # Errors
     /// If an actor cannot be started.
     pub fn start(dialer: Dialer) -> BoxFuture<'static, Result<(Self, HandlerSlot), SpawnErr>> {
         Box::pin(async move {
-            // Start the control actor before the node server. Every session then tells its peer about the actor before the
-            // session becomes ready.
+            // Start the control actor before the node server. Every session then tells its peer about the
+            // actor before the session becomes ready.
             let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
             let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
             Ok((Self { own, server, hashes: Arc::default(), dialer, members: Arc::default() }, slot))
         })
     }
 
-    /// Asks a member, which may be this node, for its status report or to run an operation such as a snapshot. For another
-    /// member, also records whether it was reachable.
+    /// Asks a member, which may be this node, for its status report or to run an operation such as a
+    /// snapshot. For another member, also records whether it was reachable.
     pub(crate) async fn operate(
         &self,
         node_id: NodeId,
@@ -90,8 +90,8 @@ impl ActorCluster {
             Err(AgentError::NoAnswer { .. }) if is_report => {
                 self.members.note_lost(node_id, began_ms, "it gave no answer in time".to_owned());
             }
-            // Leave the member's reachability unchanged, because an operation can time out on a healthy node. Only an unanswered
-            // report request, handled above, marks a member as unreachable.
+            // Leave the member's reachability unchanged, because an operation can time out on a healthy node.
+            // Only an unanswered report request, handled above, marks a member as unreachable.
             Err(AgentError::NoAnswer { .. } | AgentError::Unreachable { .. }) => {}
             _ => self.members.note_answer(node_id),
         }
@@ -101,8 +101,8 @@ impl ActorCluster {
     /// Why a member cannot be called, and since when.
     pub(crate) fn lost(&self, node_id: NodeId) -> Lost {
         let lost = self.members.lost(node_id);
-        // Prefer the last error of Raft's connections to this member, because it describes the cause better than the control
-        // connection's error.
+        // Prefer the last error of Raft's connections to this member, because it describes the cause better
+        // than the control connection's error.
         match self.dialer.last_failure(node_id) {
             Some(DialFailure { reason, occupant }) => Lost { since_ms: lost.since_ms, reason, occupant },
             None => lost,
@@ -113,16 +113,19 @@ impl ActorCluster {
         if node_id == self.own.node_id() {
             return Some(self.own.clone());
         }
-        // Require an open connection too, because a session outlives its connection for a moment. A call on such a session would
-        // end with an unknown outcome. If this returns `None` instead, the caller knows that nothing was sent.
+        // Require an open connection too, because a session outlives its connection for a moment. A call on
+        // such a session would end with an unknown outcome. If this returns `None` instead, the caller knows
+        // that nothing was sent.
         self.members.connection(node_id).and_then(|_| ControlRef::of(&self.server, node_id))
     }
 }
 
-/// Starts the node server on a dedicated thread, which also runs its sessions. The thread exits when the server stops.
+/// Starts the node server on a dedicated thread, which also runs its sessions. The thread exits when the
+/// server stops.
 ///
-/// On each node, a call passes through about eight tasks of the server and its sessions. If those tasks shared a runtime that
-/// client requests saturate, each would wait to be scheduled, and status reports would time out.
+/// On each node, a call passes through about eight tasks of the server and its sessions. If those tasks
+/// shared a runtime that client requests saturate, each would wait to be scheduled, and status reports would
+/// time out.
 async fn start_on_own_thread(node_id: NodeId, boot: u64) -> Result<NodeServerHandle, SpawnErr> {
     let (started, result) = oneshot::channel();
     let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {

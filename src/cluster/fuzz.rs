@@ -15,9 +15,9 @@ use super::hashes::chunk::{Chunk, Hashed};
 use super::messages::{AgentAnswer, Json, LeaderAnswer, LeaderCall};
 use super::report_delta::Delta;
 
-/// Fuzz target for the control actor's JSON payloads. The first byte of `input` selects the payload type, and the rest is
-/// decoded as that type. Returns whether decoding succeeded. Panics if a decoded payload does not survive an encode and decode
-/// round trip.
+/// Fuzz target for the control actor's JSON payloads. The first byte of `input` selects the payload type, and
+/// the rest is decoded as that type. Returns whether decoding succeeded. Panics if a decoded payload does not
+/// survive an encode and decode round trip.
 pub fn wire_agent(input: &[u8]) -> bool {
     let Some((&kind, bytes)) = input.split_first() else { return false };
     match kind {

@@ -1,9 +1,9 @@
-//! Implements `ControlHandler` for `Agent`: passes each call that the control actor receives to a plain function of the agent or
-//! of the node's services.
+//! Implements `ControlHandler` for `Agent`: passes each call that the control actor receives to a plain
+//! function of the agent or of the node's services.
 //!
 //! # Invariants
-//! The agent waits for an operation only until `AGENT_ANSWER_MARGIN_MS` before the caller's timeout, and then answers. The work
-//! itself, such as a defragmentation, may continue.
+//! The agent waits for an operation only until `AGENT_ANSWER_MARGIN_MS` before the caller's timeout, and then
+//! answers. The work itself, such as a defragmentation, may continue.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use super::messages::{AgentAnswer, LeaderAnswer};
 use super::operations::AGENT_ELECTION_WAIT_MS;
 use super::{bundle, operations, report};
 
-/// Timeout for fetching one member's status report. It is short because the cluster overview asks all members in parallel, and
-/// must be complete within a second.
+/// Timeout for fetching one member's status report. It is short because the cluster overview asks all members
+/// in parallel, and must be complete within a second.
 const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
 
 /// Timeout for a quick request, such as an election or a change of the log filter.
@@ -34,7 +34,8 @@ const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
 /// Timeout for a request whose duration grows with the data: a snapshot or a defragmentation.
 const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
 
-/// A node stops waiting for an operation this long before the caller's timeout, so that its answer still reaches the caller in time.
+/// A node stops waiting for an operation this long before the caller's timeout, so that its answer still
+/// reaches the caller in time.
 const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
 
 const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);

@@ -1,5 +1,5 @@
-//! A member's part in a [comparison](super::comparison) of all members' keys. The member hashes chunks of its keys, and stores
-//! the comparison's outcome.
+//! A member's part in a [comparison](super::comparison) of all members' keys. The member hashes chunks of its
+//! keys, and stores the comparison's outcome.
 
 pub mod chunk;
 pub mod differences;
@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use self::chunk::{Chunk, Hashed};
 use self::differences::{Differences, Names, Outcome};
 
-/// Timeout for a member to apply the log up to the requested index and then hash a chunk of keys. A healthy member lags by at
-/// most half of this time.
+/// Timeout for a member to apply the log up to the requested index and then hash a chunk of keys. A healthy
+/// member lags by at most half of this time.
 pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A request in the consistency check that compares the members' keys, sent by the member that runs the check. Its JSON must
-/// stay stable.
+/// A request in the consistency check that compares the members' keys, sent by the member that runs the
+/// check. Its JSON must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum HashCall {
     /// Hash a chunk.
@@ -29,8 +29,8 @@ pub enum HashCall {
     Note(Outcome),
 }
 
-/// This node's state for the consistency checks that compare hashes of the members' keys. Remembers the differences found since
-/// the process started.
+/// This node's state for the consistency checks that compare hashes of the members' keys. Remembers the
+/// differences found since the process started.
 #[derive(Default)]
 pub struct Hashes {
     differences: Mutex<Differences>,
@@ -38,8 +38,8 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    /// Hashes a chunk of keys, or stores a comparison's outcome and logs any new differences. Returns a hash only if one was
-    /// requested and computed in time.
+    /// Hashes a chunk of keys, or stores a comparison's outcome and logs any new differences. Returns a hash
+    /// only if one was requested and computed in time.
     pub(crate) async fn serve(
         &self,
         reader: &StateReader,
@@ -66,8 +66,8 @@ impl Hashes {
         }
     }
 
-    /// Returns whether a member with a lower ID has asked this node for a hash since the last call, and clears that flag. If so,
-    /// that member is running a comparison, which makes this node's own unnecessary.
+    /// Returns whether a member with a lower ID has asked this node for a hash since the last call, and
+    /// clears that flag. If so, that member is running a comparison, which makes this node's own unnecessary.
     pub(crate) fn take_is_covered(&self) -> bool {
         self.is_covered.swap(false, Ordering::Relaxed)
     }

@@ -1,8 +1,9 @@
-//! Exchanges control calls with members of release 0.1.1 during a rolling upgrade. That release has no `ractor_cluster` node server.
+//! Exchanges control calls with members of release 0.1.1 during a rolling upgrade. That release has no
+//! `ractor_cluster` node server.
 //!
-//! Such a member calls other nodes' agents over a connection with the protocol `aspen/agent/1`. Each call is one stream, with a
-//! request and its answer in JSON. The member sends control calls to the leader in the same way as it forwards writes. This
-//! module passes both kinds of call to the control actor.
+//! Such a member calls other nodes' agents over a connection with the protocol `aspen/agent/1`. Each call is
+//! one stream, with a request and its answer in JSON. The member sends control calls to the leader in the
+//! same way as it forwards writes. This module passes both kinds of call to the control actor.
 //!
 //! # Invariants
 //! - Two members that both have a node server do not use the legacy protocol with each other.
@@ -29,14 +30,15 @@ use aspen_transport::peer::connection::control::ControlProtocol;
 use aspen_transport::peer::raft::forward::Forwarding;
 use std::sync::Arc;
 
-/// Maximum size of an encoded request to a node's agent. The largest real request is one that sets a log filter.
+/// Maximum size of an encoded request to a node's agent. The largest real request is one that sets a log
+/// filter.
 pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
 
 /// Timeout for receiving a caller's request. The same timeout applies separately to sending the answer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether `peer` needs the legacy protocol, because its release has no `ractor_cluster` node server. That is the case if `peer`
-/// is known to support only cluster versions below 2.
+/// Whether `peer` needs the legacy protocol, because its release has no `ractor_cluster` node server. That is
+/// the case if `peer` is known to support only cluster versions below 2.
 pub(crate) fn is_spoken_by(dialer: &Dialer, peer: NodeId) -> bool {
     dialer.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
 }
@@ -46,8 +48,8 @@ pub(crate) fn is_spoken_on(connection: &Connection) -> bool {
     ControlProtocol::of(connection.alpn()) == Some(ControlProtocol::Legacy)
 }
 
-/// Sends an administrative request to a leader on release 0.1.1, which has no control actor. The request travels the same way as
-/// a forwarded write.
+/// Sends an administrative request to a leader on release 0.1.1, which has no control actor. The request
+/// travels the same way as a forwarded write.
 pub(crate) async fn call_leader(
     dialer: &Dialer,
     leader: NodeId,
@@ -57,8 +59,8 @@ pub(crate) async fn call_leader(
     Forwarding::new(dialer.clone()).forward(leader, request, timeout_ms).await
 }
 
-/// Serves the requests that members forward to this node. Administrative requests, such as membership changes, are passed to the
-/// control actor.
+/// Serves the requests that members forward to this node. Administrative requests, such as membership
+/// changes, are passed to the control actor.
 pub struct Forwarded {
     /// Serves reads, writes and leases.
     pub requests: Arc<ForwardedRequests>,
@@ -91,7 +93,8 @@ impl ForwardHandler for Forwarded {
     }
 }
 
-/// Sends an agent request over the legacy protocol to a member on release 0.1.1, which has no control actor, and returns the answer.
+/// Sends an agent request over the legacy protocol to a member on release 0.1.1, which has no control actor,
+/// and returns the answer.
 pub(crate) async fn operate(
     node_id: NodeId,
     connection: &Connection,
@@ -105,11 +108,12 @@ pub(crate) async fn operate(
     }
 }
 
-/// Sends a request on a new stream, and returns the answer, or an error message if the answer cannot be decoded. Returns `None`
-/// if no answer arrives.
+/// Sends a request on a new stream, and returns the answer, or an error message if the answer cannot be
+/// decoded. Returns `None` if no answer arrives.
 async fn exchange(connection: &Connection, request: AgentRequest) -> Option<Result<AgentAnswer, String>> {
     let (mut send, mut recv) = connection.open_bi().await.ok()?;
-    // If the member refuses the request and stops reading, this write fails. Ignore that failure, and still read the member's answer.
+    // If the member refuses the request and stops reading, this write fails. Ignore that failure, and still
+    // read the member's answer.
     if send.write_all(&Json::new(request).into_bytes()).await.is_ok() {
         send.finish().ok();
     }
@@ -121,8 +125,8 @@ async fn exchange(connection: &Connection, request: AgentRequest) -> Option<Resu
     }
 }
 
-/// Serves agent requests from a member that uses the legacy protocol, until the connection ends. Each request arrives on its own
-/// stream, and is passed to `own`, this node's control actor.
+/// Serves agent requests from a member that uses the legacy protocol, until the connection ends. Each request
+/// arrives on its own stream, and is passed to `own`, this node's control actor.
 pub(crate) async fn serve(connection: &Connection, own: &ControlRef) {
     let mut calls = JoinSet::new();
     while let Ok((send, recv)) = connection.accept_bi().await {
@@ -131,8 +135,8 @@ pub(crate) async fn serve(connection: &Connection, own: &ControlRef) {
     }
 }
 
-/// Reads one request from a stream, passes it to this node's control actor, and writes the answer. Returns `None` if the caller
-/// is gone or too slow.
+/// Reads one request from a stream, passes it to this node's control actor, and writes the answer. Returns
+/// `None` if the caller is gone or too slow.
 async fn answer(mut send: SendStream, mut recv: RecvStream, own: ControlRef) -> Option<()> {
     let request =
         match tokio::time::timeout(TRANSFER_TIMEOUT, recv.read_to_end(REQUEST_MAX_BYTES)).await.ok()? {

@@ -1,8 +1,8 @@
 //! The messages of the control actor.
 //!
-//! The derive macro of `ractor_cluster` encodes the variant's name and connects the reply port across nodes. The payloads are
-//! JSON. A node of another version may send a payload that this build cannot decode, and it must still get an answer. So
-//! decoding yields a `Result`, and the actor answers an `Err` with an error.
+//! The derive macro of `ractor_cluster` encodes the variant's name and connects the reply port across nodes.
+//! The payloads are JSON. A node of another version may send a payload that this build cannot decode, and it
+//! must still get an answer. So decoding yields a `Result`, and the actor answers an `Err` with an error.
 
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
@@ -18,7 +18,8 @@ use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
 use super::report_delta::Delta;
 
-/// Maximum size of a control actor's encoded answer. The largest real answer is a support bundle, most of which is metrics.
+/// Maximum size of a control actor's encoded answer. The largest real answer is a support bundle, most of
+/// which is metrics.
 pub const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// What any member can send a control actor. The names of the variants must stay stable.
@@ -27,28 +28,30 @@ pub enum ControlMessage {
     /// Return a report on the node, or run an operation on it, such as a snapshot.
     #[rpc]
     Agent(Json<AgentRequest>, RpcReplyPort<Json<AgentAnswer>>),
-    /// Serve an administrative request, such as a change of the membership, the join tickets or the leader. Only the leader
-    /// accepts this call.
+    /// Serve an administrative request, such as a change of the membership, the join tickets or the leader.
+    /// Only the leader accepts this call.
     #[rpc]
     Leader(Json<LeaderCall>, RpcReplyPort<Json<LeaderAnswer>>),
     /// Bootstrap a cluster whose only member is the receiving node.
     #[rpc]
     Init(RpcReplyPort<Json<Result<ClusterStatus, ClusterError>>>),
-    /// Hash a chunk of keys for the consistency check that compares the members' keys, or store that check's outcome.
+    /// Hash a chunk of keys for the consistency check that compares the members' keys, or store that check's
+    /// outcome.
     #[rpc]
     Hash(Json<HashCall>, RpcReplyPort<Json<Option<Hashed>>>),
-    /// Return the node's status report, encoded as edits to an earlier report. The argument is the ID of the earlier report that
-    /// the caller has. Only builds that support cluster version 4 know this call.
+    /// Return the node's status report, encoded as edits to an earlier report. The argument is the ID of the
+    /// earlier report that the caller has. Only builds that support cluster version 4 know this call.
     #[rpc]
     Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
-    /// Exchange progress reports for the continuous backup (called a chain): the caller sends its own, and gets back the newest.
-    /// Only builds that support cluster version 5 know this call.
+    /// Exchange progress reports for the continuous backup (called a chain): the caller sends its own, and
+    /// gets back the newest. Only builds that support cluster version 5 know this call.
     #[rpc]
     Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
     /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.
     #[rpc]
     Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
-    /// Return the fingerprints of the node's secrets, for `aspen doctor`. Releases up to 0.1.6 do not know this call.
+    /// Return the fingerprints of the node's secrets, for `aspen doctor`. Releases up to 0.1.6 do not know
+    /// this call.
     #[rpc]
     Fingerprints(RpcReplyPort<Json<Fingerprints>>),
 }

@@ -1,14 +1,17 @@
 //! A typed handle on a `ractor_cluster::NodeServer`, whose sessions run over any [`ClusterBidiStream`].
 //!
-//! The handle does no authentication: the caller of [`NodeServerHandle::attach`] states which node a stream leads to.
+//! The handle does no authentication: the caller of [`NodeServerHandle::attach`] states which node a stream
+//! leads to.
 //!
 //! # Invariants
-//! - Sessions exist only over streams that were passed to `attach`. `ractor_cluster` always opens a TCP listener, so that
-//!   listener is bound to loopback and closed before `start` returns. Any session that came through it meanwhile is killed.
+//! - Sessions exist only over streams that were passed to `attach`. `ractor_cluster` always opens a TCP
+//!   listener, so that listener is bound to loopback and closed before `start` returns. Any session that came
+//!   through it meanwhile is killed.
 //! - The server never dials by itself.
-//! - The server's name is unique to this process, so a session with a restarted peer is never mistaken for a duplicate of an old
-//!   session.
-//! - A new session with a node replaces the older one. It is ready within `SESSION_READY_TIMEOUT_MS`, or is ended.
+//! - The server's name is unique to this process, so a session with a restarted peer is never mistaken for a
+//!   duplicate of an old session.
+//! - A new session with a node replaces the older one. It is ready within `SESSION_READY_TIMEOUT_MS`, or is
+//!   ended.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -23,20 +26,23 @@ use super::messages::ANSWER_MAX_BYTES;
 pub use super::sessions::Session;
 use super::sessions::{Sessions, Subscription};
 
-/// Maximum size of one frame in a session: the largest answer plus space for its envelope. A larger frame ends the session.
+/// Maximum size of one frame in a session: the largest answer plus space for its envelope. A larger frame
+/// ends the session.
 const FRAME_MAX_BYTES: u64 = ANSWER_MAX_BYTES as u64 + 1_024;
 
 /// Time for a new session to become ready, which takes three round trips.
 const SESSION_READY_TIMEOUT_MS: u64 = 5_000;
 
-/// Longest wait for an actor to stop. It applies to the node server's TCP listener, and to an older session that a new one replaces.
+/// Longest wait for an actor to stop. It applies to the node server's TCP listener, and to an older session
+/// that a new one replaces.
 const ACTOR_END_TIMEOUT_MS: u64 = 1_000;
 
-/// The shared cookie that `ractor_cluster` requires for its handshake. It need not be secret, because streams are authenticated
-/// before they reach the node server.
+/// The shared cookie that `ractor_cluster` requires for its handshake. It need not be secret, because streams
+/// are authenticated before they reach the node server.
 const COOKIE: &str = "aspen";
 
-/// Whether this node opened or accepted a session's stream. The two nodes of a session must be on different sides.
+/// Whether this node opened or accepted a session's stream. The two nodes of a session must be on different
+/// sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// This node opened the stream, and writes first.
@@ -69,8 +75,8 @@ impl<S: AsyncRead + AsyncWrite + Send + 'static> ClusterBidiStream for ByteStrea
     }
 }
 
-/// A handle to a running `ractor_cluster::NodeServer`, which lets this node call actors on other nodes. Clones refer to the same
-/// server.
+/// A handle to a running `ractor_cluster::NodeServer`, which lets this node call actors on other nodes.
+/// Clones refer to the same server.
 #[derive(Clone)]
 pub struct NodeServerHandle {
     server: ActorRef<NodeServerMessage>,
@@ -78,14 +84,14 @@ pub struct NodeServerHandle {
 }
 
 impl NodeServerHandle {
-    /// Starts the `ractor_cluster::NodeServer` for node `node_id`. `boot` distinguishes this process from the node's earlier
-    /// processes.
+    /// Starts the `ractor_cluster::NodeServer` for node `node_id`. `boot` distinguishes this process from the
+    /// node's earlier processes.
     ///
     /// # Errors
     /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.
     pub async fn start(node_id: NodeId, boot: u64) -> Result<Self, SpawnErr> {
-        // Use this unique name as both the server's name and its host name. Both must be unique, because `ractor_cluster`
-        // mistakes a peer for the server itself if either one matches.
+        // Use this unique name as both the server's name and its host name. Both must be unique, because
+        // `ractor_cluster` mistakes a peer for the server itself if either one matches.
         let name = format!("node-{node_id}-{boot:016x}");
         let mode = Some(NodeConnectionMode::Isolated);
         let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
@@ -100,8 +106,8 @@ impl NodeServerHandle {
         let subscribed =
             server.cast(NodeServerMessage::SubscribeToEvents { id: "aspen".to_owned(), subscription });
         subscribed.map_err(|_| SpawnErr::StartupFailed(AttachError::ServerStopped.into()))?;
-        // Kill the server's children: its unwanted TCP listener, and any session that the listener has accepted. Unlink each
-        // child first, because the server would otherwise restart the listener.
+        // Kill the server's children: its unwanted TCP listener, and any session that the listener has
+        // accepted. Unlink each child first, because the server would otherwise restart the listener.
         for child in server.get_children() {
             child.unlink(server.get_cell());
             child.kill_and_wait(Some(Duration::from_millis(ACTOR_END_TIMEOUT_MS))).await.ok();
@@ -109,8 +115,8 @@ impl NodeServerHandle {
         Ok(Self { server, sessions })
     }
 
-    /// Returns the server's untyped `ractor` handle, for supervising or stopping the server. Stopping the server ends all its
-    /// sessions.
+    /// Returns the server's untyped `ractor` handle, for supervising or stopping the server. Stopping the
+    /// server ends all its sessions.
     pub fn cell(&self) -> ActorCell {
         self.server.get_cell()
     }
@@ -126,8 +132,8 @@ impl NodeServerHandle {
         stream: impl ClusterBidiStream,
         side: Side,
     ) -> Result<Session, AttachError> {
-        // End older sessions with this peer first. Given two sessions with the same process, `ractor_cluster` would keep one at
-        // random.
+        // End older sessions with this peer first. Given two sessions with the same process, `ractor_cluster`
+        // would keep one at random.
         let replaced = self.sessions.end_all_with(peer);
         if tokio::time::timeout(Duration::from_millis(ACTOR_END_TIMEOUT_MS), replaced).await.is_err() {
             tracing::debug!(%peer, "an older session with node {peer} has not ended yet");
@@ -144,11 +150,11 @@ impl NodeServerHandle {
         }
     }
 
-    /// Returns a reference to the actor called `name` on `peer`, or `None` if there is no such actor or no session with `peer`.
-    /// `M` must be that actor's message type.
+    /// Returns a reference to the actor called `name` on `peer`, or `None` if there is no such actor or no
+    /// session with `peer`. `M` must be that actor's message type.
     pub fn actor<M: Message>(&self, peer: NodeId, name: &str) -> Option<ActorRef<M>> {
-        // Search the session's children, which are local proxies for the peer's actors. A lookup through ractor's process groups
-        // would mix up the proxies of different peers.
+        // Search the session's children, which are local proxies for the peer's actors. A lookup through
+        // ractor's process groups would mix up the proxies of different peers.
         let proxies = self.sessions.with(peer)?.get_children();
         proxies.into_iter().find(|proxy| proxy.get_name().as_deref() == Some(name)).map(ActorRef::from)
     }

@@ -32,7 +32,8 @@ pub(crate) async fn snapshot(agent: &Agent, timeout: Duration) -> Result<Snapsho
     Ok(SnapshotMade { node_id, snapshot_index: made? })
 }
 
-/// Defragments the node's database by copying it into a new file without free pages. Returns the file sizes before and after.
+/// Defragments the node's database by copying it into a new file without free pages. Returns the file sizes
+/// before and after.
 pub(crate) async fn compact_files(agent: &Agent, timeout: Duration) -> Result<FilesCompacted, AgentError> {
     const WHAT: &str = "defragmentation";
     let node_id = agent.node_id();
@@ -52,8 +53,8 @@ pub(crate) async fn compact_files(agent: &Agent, timeout: Duration) -> Result<Fi
     }
 }
 
-/// Makes the node start an election, and returns the resulting leader and term. The election begins with a pre-vote, so the
-/// current leader stays in place if a majority still hears from it.
+/// Makes the node start an election, and returns the resulting leader and term. The election begins with a
+/// pre-vote, so the current leader stays in place if a majority still hears from it.
 pub(crate) async fn elect(agent: &Agent, timeout: Duration) -> Result<Election, AgentError> {
     let node_id = agent.node_id();
     let stage = agent.dialer.guard().stage();

@@ -1,12 +1,12 @@
 //! Moves the leadership to the voter with the highest `leader_priority`.
 //!
-//! The leader polls the members' status reports, and the `policy` module decides whether to transfer the leadership. Elections
-//! ignore priorities, so priorities never delay a failover.
+//! The leader polls the members' status reports, and the `policy` module decides whether to transfer the
+//! leadership. Elections ignore priorities, so priorities never delay a failover.
 //!
 //! # Invariants
 //!
-//! Only the leader polls. It polls slowly unless a transfer may be due, for example because another voter has a higher priority.
-//! A cluster with a single voter does no polling.
+//! Only the leader polls. It polls slowly unless a transfer may be due, for example because another voter has
+//! a higher priority. A cluster with a single voter does no polling.
 
 mod policy;
 
@@ -20,27 +20,28 @@ use futures::future::BoxFuture;
 
 use self::policy::{Policy, Poll};
 
-/// Interval at which this node checks whether it is the leader. The leader also polls the members' reports at this interval
-/// while another voter has a higher priority.
+/// Interval at which this node checks whether it is the leader. The leader also polls the members' reports at
+/// this interval while another voter has a higher priority.
 const POLL_INTERVAL_MS: u64 = 500;
 
 /// Interval at which the leader polls the members' reports while no leadership transfer is likely.
 const IDLE_POLL_INTERVAL_MS: u64 = 2_000;
 
-/// Maximum age of the cached member reports that a poll reuses while no leadership transfer is likely. Other tasks, such as the
-/// membership reconciler, fetch such reports too. The leader thus notices a changed priority or a returned voter within this age
-/// plus `IDLE_POLL_INTERVAL_MS`.
+/// Maximum age of the cached member reports that a poll reuses while no leadership transfer is likely. Other
+/// tasks, such as the membership reconciler, fetch such reports too. The leader thus notices a changed
+/// priority or a returned voter within this age plus `IDLE_POLL_INTERVAL_MS`.
 const IDLE_REPORT_MAX_AGE_MS: u64 = 3_000;
 
-/// Maximum age of the cached member reports, fetched by other tasks, that a poll reuses while a leadership transfer may be due.
+/// Maximum age of the cached member reports, fetched by other tasks, that a poll reuses while a leadership
+/// transfer may be due.
 const REPORT_MAX_AGE_MS: u64 = 100;
 
-// The policy compares each report with the results of the previous poll, so a reused report must be newer than that poll. Two
-// polls may be only half of `POLL_INTERVAL_MS` apart, because the timer can fire early.
+// The policy compares each report with the results of the previous poll, so a reused report must be newer
+// than that poll. Two polls may be only half of `POLL_INTERVAL_MS` apart, because the timer can fire early.
 const _: () = assert!(REPORT_MAX_AGE_MS < POLL_INTERVAL_MS / 2);
 
-/// While this node is the leader, transfers the leadership to a voter with a higher `leader_priority`, once that voter has been
-/// fit to lead for long enough. Runs until the future is dropped.
+/// While this node is the leader, transfers the leadership to a voter with a higher `leader_priority`, once
+/// that voter has been fit to lead for long enough. Runs until the future is dropped.
 pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let mut policy = Policy::default();
@@ -70,8 +71,8 @@ pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, (
     })
 }
 
-/// Returns this node's ID, its term and the voters. Returns `None` if this node is not the leader, if it is the only voter, or
-/// if a change of the voters is in progress.
+/// Returns this node's ID, its term and the voters. Returns `None` if this node is not the leader, if it is
+/// the only voter, or if a change of the voters is in progress.
 fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Vec<NodeId>)> {
     if !services.replica.is_leader() {
         return None;

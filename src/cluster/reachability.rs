@@ -1,4 +1,5 @@
-//! Tracks the connection to each member's control actor. For an unreachable member, records why it is unreachable and since when.
+//! Tracks the connection to each member's control actor. For an unreachable member, records why it is
+//! unreachable and since when.
 //!
 //! A status request can thus report a dead member at once, without calling it and waiting for a timeout.
 
@@ -51,7 +52,8 @@ impl Reachability {
         open.filter(|connection| connection.close_reason().is_none())
     }
 
-    /// Records a new connection to `peer`. It replaces any older connection, even one that still appears to be open.
+    /// Records a new connection to `peer`. It replaces any older connection, even one that still appears to
+    /// be open.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
         let mut members = self.lock();
         // Drop the closed connections of all members, because they still hold their buffers.
@@ -63,16 +65,17 @@ impl Reachability {
         members.insert(peer, Member { connection: Some(connection.clone()), ..Member::default() });
     }
 
-    /// Marks `peer` as unreachable because `connection` has ended, unless a newer connection to `peer` is open. If a failure was
-    /// already recorded within the last two `idle` periods, its time remains the start of the outage. `idle` is the idle
-    /// timeout: a connection ends at most that long after the member's last packet.
+    /// Marks `peer` as unreachable because `connection` has ended, unless a newer connection to `peer` is
+    /// open. If a failure was already recorded within the last two `idle` periods, its time remains the start
+    /// of the outage. `idle` is the idle timeout: a connection ends at most that long after the member's last
+    /// packet.
     pub fn note_end(&self, peer: NodeId, connection: &Connection, idle: Duration, reason: &str) {
         if self.connection(peer).is_some_and(|newer| newer.stable_id() != connection.stable_id()) {
             return;
         }
         let now_ms = now_ms();
-        // Forget a recorded failure that is more than two idle timeouts old. Such a failure is unrelated to the end of this
-        // connection, so its time must not be reported as the start of this outage.
+        // Forget a recorded failure that is more than two idle timeouts old. Such a failure is unrelated to
+        // the end of this connection, so its time must not be reported as the start of this outage.
         let was_alive_ms = now_ms.saturating_sub(u64::try_from((idle * 2).as_millis()).unwrap_or(u64::MAX));
         if self.lost(peer).since_ms < was_alive_ms {
             self.note_answer(peer);
@@ -80,7 +83,8 @@ impl Reachability {
         self.note_lost(peer, now_ms, format!("the connection to it ended: {reason}"));
     }
 
-    /// Returns the last full report that `peer` has sent. The member sends its next reports as edits to this one.
+    /// Returns the last full report that `peer` has sent. The member sends its next reports as edits to this
+    /// one.
     pub fn report_base(&self, peer: NodeId) -> Option<Base> {
         self.lock().get(&peer)?.report_base.clone()
     }
@@ -114,8 +118,8 @@ impl Reachability {
         self.lock().get(&peer).and_then(|member| member.lost.clone()).unwrap_or_else(never)
     }
 
-    /// Forgets the nodes that are no longer members. A node with an open connection stays, because it may have joined
-    /// just now.
+    /// Forgets the nodes that are no longer members. A node with an open connection stays, because it may
+    /// have joined just now.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         let is_open = |connection: &Connection| connection.close_reason().is_none();
         self.lock()

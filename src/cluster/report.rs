@@ -36,8 +36,8 @@ pub(crate) fn of(agent: &Agent) -> NodeReport {
 /// Returns the network path, direct or relayed, to each node in the address book.
 pub(crate) fn paths(dialer: &Dialer) -> Vec<PeerPath> {
     let path = |Peer { node_id, info }: Peer| {
-        // Ignore connections without a network path, which a new connection may still lack. If any remaining connection uses a
-        // relay, report the path as relayed.
+        // Ignore connections without a network path, which a new connection may still lack. If any remaining
+        // connection uses a relay, report the path as relayed.
         let connections = dialer.connections_of(info.public_key).into_iter();
         let used =
             connections.filter(|connection| connection.path.is_some()).max_by_key(|used| used.is_relayed);

@@ -6,18 +6,19 @@
 //! one base for all callers, and sends it to each caller that lacks it.
 //!
 //! # Invariants
-//! The caller gets the exact text of a report that was made for its call. No lost or concurrent call can change that.
+//! The caller gets the exact text of a report that was made for its call. No lost or concurrent call can
+//! change that.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-/// If a report differs from the base report by more edits than this, it is sent in full and becomes the new base. For
-/// comparison, client writes change about ten numbers in a report.
+/// If a report differs from the base report by more edits than this, it is sent in full and becomes the new
+/// base. For comparison, client writes change about ten numbers in a report.
 const EDITS_MAX_COUNT: usize = 24;
 
-/// Maximum number of reports that are encoded as edits to one base report. The next report becomes the new base. Otherwise a
-/// value that changed once would be sent as an edit forever.
+/// Maximum number of reports that are encoded as edits to one base report. The next report becomes the new
+/// base. Otherwise a value that changed once would be sent as an edit forever.
 const BASE_USES_MAX_COUNT: u32 = 256;
 
 /// The earlier report to which edits apply. It is sent between nodes, so its JSON must stay stable.
@@ -28,18 +29,19 @@ pub(crate) struct Base {
     text: String,
 }
 
-/// One edit to a comma-separated chunk of the base report: the chunk's index, the number of its leading bytes that stay, and the
-/// text that replaces the rest.
+/// One edit to a comma-separated chunk of the base report: the chunk's index, the number of its leading bytes
+/// that stay, and the text that replaces the rest.
 type Edit = (u32, u32, String);
 
-/// A node's status report, encoded as edits to an earlier report (the base). The base is included only if the receiver lacks it.
-/// The edits are sorted by position. This type is sent between nodes, so its JSON must stay stable.
+/// A node's status report, encoded as edits to an earlier report (the base). The base is included only if the
+/// receiver lacks it. The edits are sorted by position. This type is sent between nodes, so its JSON must
+/// stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Delta(Option<Base>, Vec<Edit>);
 
 impl Delta {
-    /// Rebuilds the report's JSON by applying the edits to `base`, the earlier report whose ID the caller sent. If this delta
-    /// includes a new base report, that is first stored in `base`.
+    /// Rebuilds the report's JSON by applying the edits to `base`, the earlier report whose ID the caller
+    /// sent. If this delta includes a new base report, that is first stored in `base`.
     ///
     /// Returns `None` if there is no base, or if the edits do not fit it.
     pub(crate) fn apply(self, base: &mut Option<Base>) -> Option<String> {
@@ -57,7 +59,8 @@ impl Delta {
     }
 }
 
-/// Encodes this node's status reports as edits to one earlier report, the base. The same base is used for all members that ask.
+/// Encodes this node's status reports as edits to one earlier report, the base. The same base is used for all
+/// members that ask.
 #[derive(Default)]
 pub(crate) struct Encoder {
     base: Base,
@@ -65,8 +68,8 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Encodes the report `text` as edits to the current base report, or makes `text` the new base. The result includes the base
-    /// unless its ID is `known`, the ID of the base that the caller already has.
+    /// Encodes the report `text` as edits to the current base report, or makes `text` the new base. The
+    /// result includes the base unless its ID is `known`, the ID of the base that the caller already has.
     pub fn encode(&mut self, text: String, known: Option<u64>) -> Delta {
         self.use_count += 1;
         let edits = edits(&self.base.text, &text)
@@ -80,7 +83,8 @@ impl Encoder {
     }
 }
 
-/// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of comma-separated chunks.
+/// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of
+/// comma-separated chunks.
 fn edits(base: &str, text: &str) -> Option<Vec<Edit>> {
     let mut old_chunks = base.split(',');
     let mut edits = Vec::new();

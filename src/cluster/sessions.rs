@@ -1,8 +1,8 @@
 //! Tracks the sessions of a `ractor_cluster` node server, and which peer each session leads to.
 //!
-//! Each stream gets a unique label when it is attached to the node server, and the label identifies the stream's session. So a
-//! session's peer is the node that the transport authenticated, whatever name the other end claims. A session without such a
-//! label is killed before it is authenticated.
+//! Each stream gets a unique label when it is attached to the node server, and the label identifies the
+//! stream's session. So a session's peer is the node that the transport authenticated, whatever name the
+//! other end claims. A session without such a label is killed before it is authenticated.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -36,7 +36,8 @@ struct Table {
 struct Entry {
     peer: NodeId,
     stage: watch::Sender<Stage>,
-    /// The actor that runs the session. It is `None` until the node server reports that it has opened the session.
+    /// The actor that runs the session. It is `None` until the node server reports that it has opened the
+    /// session.
     actor: Option<ActorCell>,
 }
 
@@ -48,8 +49,8 @@ pub struct Session {
 }
 
 impl Sessions {
-    /// Adds a table entry with a unique label for a new session with `peer`, and returns the session's handle. Call this before
-    /// attaching the session's stream to the node server.
+    /// Adds a table entry with a unique label for a new session with `peer`, and returns the session's
+    /// handle. Call this before attaching the session's stream to the node server.
     pub(crate) fn announce(&self, peer: NodeId) -> Session {
         let mut table = self.lock();
         table.labels += 1;
@@ -63,8 +64,8 @@ impl Sessions {
     pub(crate) async fn end_all_with(&self, peer: NodeId) {
         let stages: Vec<_> = {
             let mut table = self.lock();
-            // Remove the entries of this peer's sessions that the node server has not opened yet. When such a session opens, it
-            // has no entry, and so is killed.
+            // Remove the entries of this peer's sessions that the node server has not opened yet. When such a
+            // session opens, it has no entry, and so is killed.
             table.by_label.retain(|_, entry| entry.peer != peer || entry.actor.is_some());
             let older = table.by_label.values().filter(|entry| entry.peer == peer);
             older.map(Entry::stop).collect()
@@ -105,7 +106,8 @@ impl Session {
 
     /// Waits until the session has ended.
     pub async fn ended(&mut self) {
-        // Ignore an error. The wait fails only if the session was removed from the session table, which also means that it has ended.
+        // Ignore an error. The wait fails only if the session was removed from the session table, which also
+        // means that it has ended.
         self.stage.wait_for(|stage| *stage == Stage::Ended).await.ok();
     }
 }
@@ -114,21 +116,21 @@ impl Drop for Session {
     fn drop(&mut self) {
         let mut table = self.sessions.lock();
         match table.by_label.get(&self.label).and_then(|entry| entry.actor.as_ref()) {
-            // Only stop the actor here. The session's table entry is removed later, when the node server reports that the
-            // session has ended.
+            // Only stop the actor here. The session's table entry is removed later, when the node server
+            // reports that the session has ended.
             Some(actor) => actor.stop(None),
             None => drop(table.by_label.remove(&self.label)),
         }
     }
 }
 
-/// Receives the node server's session events, and updates the `Sessions` table. The node server drops this value when it stops,
-/// which marks all sessions as ended.
+/// Receives the node server's session events, and updates the `Sessions` table. The node server drops this
+/// value when it stops, which marks all sessions as ended.
 pub(crate) struct Subscription(pub Sessions);
 
 impl Subscription {
-    /// Applies `update` to the table entry of `session`. If the session has no entry, it did not come from a registered stream,
-    /// and is killed.
+    /// Applies `update` to the table entry of `session`. If the session has no entry, it did not come from a
+    /// registered stream, and is killed.
     fn update(&self, session: &NodeServerSessionInformation, update: impl FnOnce(&mut Entry)) {
         match self.0.lock().by_label.get_mut(&session.peer_addr) {
             Some(entry) => update(entry),

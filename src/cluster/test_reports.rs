@@ -5,8 +5,8 @@ use aspen_model::{
     PathType, PeerPath, Revision, Role,
 };
 
-/// Returns the reports of a healthy cluster with node IDs 1 to `count`. Node 1 is the leader, and all nodes are connected
-/// directly, without a relay.
+/// Returns the reports of a healthy cluster with node IDs 1 to `count`. Node 1 is the leader, and all nodes
+/// are connected directly, without a relay.
 pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
     let path = |to| PeerPath {
         node_id: NodeId(to),

@@ -1,6 +1,7 @@
 //! Node servers and control actors in one process, joined by streams in memory.
 //!
-//! Actors' names are global to the process, so each test has node ids of its own. `tests/it/operations/actors.rs` runs real nodes.
+//! Actors' names are global to the process, so each test has node ids of its own.
+//! `tests/it/operations/actors.rs` runs real nodes.
 
 mod doctor;
 

@@ -1,12 +1,12 @@
 //! Makes voters restart one at a time, even if several are asked to restart at once (ADR 0059).
 //!
-//! A voter that wants to restart polls the members' reports, which contain each member's [`RestartTurn`]. The `decision` module
-//! then determines which member, if any, the voter must wait for.
+//! A voter that wants to restart polls the members' reports, which contain each member's [`RestartTurn`]. The
+//! `decision` module then determines which member, if any, the voter must wait for.
 //!
 //! # Invariants
 //!
-//! - A voter announces in its report that it is about to stop, and then polls once more before it stops. So if two voters can
-//!   reach each other, at least one sees the other's announcement, and waits.
+//! - A voter announces in its report that it is about to stop, and then polls once more before it stops. So
+//!   if two voters can reach each other, at least one sees the other's announcement, and waits.
 //! - The wait ends within `WAIT_MAX_MS`.
 
 mod decision;
@@ -24,19 +24,21 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::decision::{Condition, Decision, Voter, decide, restarts_with_valid_settings};
 
-/// Maximum time that a node waits for its turn to restart, after which it restarts anyway. It is half of the systemd unit's
-/// `TimeoutStopSec`, and enough for six other voters to restart in seven seconds each.
+/// Maximum time that a node waits for its turn to restart, after which it restarts anyway. It is half of the
+/// systemd unit's `TimeoutStopSec`, and enough for six other voters to restart in seven seconds each.
 const WAIT_MAX_MS: u64 = 45_000;
 
 /// Pause between two polls of the members' reports while this node waits for its turn to restart.
 const POLL_INTERVAL_MS: u64 = 100;
 
-/// How long a leader that is asked to restart waits before it checks whose turn it is. The delay lets its followers receive
-/// their own restart signals and restart first. If the leader restarts last, the leadership moves only once.
+/// How long a leader that is asked to restart waits before it checks whose turn it is. The delay lets its
+/// followers receive their own restart signals and restart first. If the leader restarts last, the leadership
+/// moves only once.
 const LEADER_DELAY_MS: u64 = 500;
 
-/// Waits until it is this node's turn to stop for a restart, for at most `WAIT_MAX_MS`. This function writes its progress to
-/// `turn`. The caller must include that value in the node's reports, so that the other voters see it.
+/// Waits until it is this node's turn to stop for a restart, for at most `WAIT_MAX_MS`. This function writes
+/// its progress to `turn`. The caller must include that value in the node's reports, so that the other voters
+/// see it.
 pub fn wait<'a>(
     cluster: &'a dyn ClusterController,
     agents: &'a dyn NodeAgents,
@@ -60,11 +62,12 @@ pub fn wait<'a>(
     })
 }
 
-/// Makes this node restart last, by waiting until no member with valid settings is restarting or waiting to restart.
+/// Makes this node restart last, by waiting until no member with valid settings is restarting or waiting to
+/// restart.
 ///
-/// Called if this node rejected the new settings at its last reload. It may then fail to start again, and the other members need
-/// its vote while they restart. During this wait the node publishes no `RestartTurn`, so that no member of any release waits for
-/// it.
+/// Called if this node rejected the new settings at its last reload. It may then fail to start again, and the
+/// other members need its vote while they restart. During this wait the node publishes no `RestartTurn`, so
+/// that no member of any release waits for it.
 async fn let_others_go_first(agents: &dyn NodeAgents) {
     tracing::warn!("the node restarts last, because it has refused its last reload and may not start again");
     sleep(Duration::from_millis(LEADER_DELAY_MS)).await;
@@ -88,8 +91,8 @@ async fn poll(
     let mut logged = None;
     let mut answered = BTreeSet::new();
     loop {
-        // To judge whether a voter has caught up, use the committed index from before this poll. Under heavy writes, even a
-        // healthy voter would seem to lag behind a newer index.
+        // To judge whether a voter has caught up, use the committed index from before this poll. Under heavy
+        // writes, even a healthy voter would seem to lag behind a newer index.
         let committed = status.committed_index;
         let views = agents.overview().await;
         status = cluster.status();

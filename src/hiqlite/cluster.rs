@@ -27,7 +27,8 @@ use crate::raft_metrics::View;
 /// Maximum number of log entries by which a learner may lag and still be promoted to a voter.
 const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 
-/// The text in Hiqlite's refusal that shows that another membership change runs. It must stay the same as Hiqlite's.
+/// The text in Hiqlite's refusal that shows that another membership change runs. It must stay the same as
+/// Hiqlite's.
 const CHANGE_IN_PROGRESS: &str = "InProgress";
 
 /// Whether a Hiqlite node that runs inside this process may bootstrap a new cluster.
@@ -61,7 +62,8 @@ impl HiqliteCluster {
         }
     }
 
-    /// Finds the leader, waiting for an election if necessary. Returns the leader's API address and the cluster view fetched from it.
+    /// Finds the leader, waiting for an election if necessary. Returns the leader's API address and the
+    /// cluster view fetched from it.
     async fn leader(&self, deadline: Instant) -> Result<(String, View), ClusterError> {
         let mut view = self.view()?;
         if view.leader().is_none() {
@@ -81,14 +83,16 @@ impl HiqliteCluster {
         Ok(self.leader(deadline).await?.1.membership())
     }
 
-    /// Waits until the Hiqlite node at `addr` answers and accepts the API secret. Stops retrying after `REQUEST_TIMEOUT_MS`, and
-    /// fails at once if the secret is rejected. The wait is needed because a starting node opens its ports last.
+    /// Waits until the Hiqlite node at `addr` answers and accepts the API secret. Stops retrying after
+    /// `REQUEST_TIMEOUT_MS`, and fails at once if the secret is rejected. The wait is needed because a
+    /// starting node opens its ports last.
     async fn await_answer(&self, addr: &str) -> Result<(), CallError> {
         let until = Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
         let timeout = Duration::from_millis(PING_TIMEOUT_MS);
         loop {
             match self.management.view(addr, timeout).await {
-                // `Refused` counts as success too: the node accepted the secret, but has no cluster to report on.
+                // `Refused` counts as success too: the node accepted the secret, but has no cluster to report
+                // on.
                 Ok(_) | Err(CallError::Refused { .. }) => return Ok(()),
                 Err(CallError::SecretRefused { addr }) => return Err(CallError::SecretRefused { addr }),
                 Err(error) if Instant::now() >= until => return Err(error),
@@ -98,8 +102,9 @@ impl HiqliteCluster {
         }
     }
 
-    /// Waits until the member `node_id` is at most `PROMOTION_LAG_MAX_ENTRIES` behind the leader's log. This prevents promoting
-    /// a member that the leader cannot reach, which would count towards the quorum without ever voting.
+    /// Waits until the member `node_id` is at most `PROMOTION_LAG_MAX_ENTRIES` behind the leader's log. This
+    /// prevents promoting a member that the leader cannot reach, which would count towards the quorum without
+    /// ever voting.
     async fn await_log(&self, node_id: NodeId, deadline: Instant) -> Result<(), ClusterError> {
         let waited_ms = limits::REQUEST_TIMEOUT_MS;
         let until = deadline.min(Instant::now() + Duration::from_millis(waited_ms));
@@ -159,8 +164,8 @@ impl HiqliteCluster {
         for node_id in voters.difference(&current) {
             self.await_log(*node_id, deadline).await?;
         }
-        // Hiqlite removes any voter that is not listed, so list the current voters too. Voters that should leave are demoted
-        // later, one by one.
+        // Hiqlite removes any voter that is not listed, so list the current voters too. Voters that should
+        // leave are demoted later, one by one.
         let all: Vec<NodeId> = current.union(voters).copied().collect();
         let set = self.management.set_voters(&leader, &all, left(deadline)).await;
         set.map_err(|error| failed(view.node_id(), &error))
@@ -225,8 +230,8 @@ impl HiqliteCluster {
 }
 
 fn deadline() -> Instant {
-    // The deadline for a membership change is a little earlier than the timeout of the client's request. That leaves time to
-    // send the reply after the last call to Hiqlite.
+    // The deadline for a membership change is a little earlier than the timeout of the client's request. That
+    // leaves time to send the reply after the last call to Hiqlite.
     let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
     Instant::now() + Duration::from_millis(timeout_ms)
 }

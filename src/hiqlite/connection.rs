@@ -1,8 +1,10 @@
-//! The connection to Hiqlite, a replicated SQLite. This process is either a node of the Hiqlite cluster or a client of it.
+//! The connection to Hiqlite, a replicated SQLite. This process is either a node of the Hiqlite cluster or a
+//! client of it.
 //!
-//! Hiqlite's client keeps one connection, to the leader. If that connection breaks within its first ten seconds, the client
-//! notices only when it next writes to the connection. Calls that were in flight then never get an answer. To work around this,
-//! `Link` queries each new leader at once ([`Link::refresh`]), and abandons the calls that were sent to the previous leader.
+//! Hiqlite's client keeps one connection, to the leader. If that connection breaks within its first ten
+//! seconds, the client notices only when it next writes to the connection. Calls that were in flight then
+//! never get an answer. To work around this, `Link` queries each new leader at once ([`Link::refresh`]), and
+//! abandons the calls that were sent to the previous leader.
 //!
 //! # Invariants
 //!
@@ -27,15 +29,16 @@ use crate::raft_metrics::View;
 /// Timeout for the query with which `Link::refresh` updates the store revision that this process reports.
 pub const REFRESH_TIMEOUT_MS: u64 = 500;
 
-/// Number of queries that are sent after a leader change, to make Hiqlite's client notice that its connection to the old leader
-/// is dead. The first two may be written to a dead connection without an error, and the third reveals that it is dead.
+/// Number of queries that are sent after a leader change, to make Hiqlite's client notice that its connection
+/// to the old leader is dead. The first two may be written to a dead connection without an error, and the
+/// third reveals that it is dead.
 const ROUSING_COUNT: u64 = 4;
 
 /// Pause between the queries that are sent after a leader change to detect a dead connection.
 const ROUSING_PAUSE_MS: u64 = 50;
 
-/// How long a call that was sent to the old leader may still wait after a new leader is elected. The call is then abandoned.
-/// Hiqlite's client takes one second to connect to the new leader.
+/// How long a call that was sent to the old leader may still wait after a new leader is elected. The call is
+/// then abandoned. Hiqlite's client takes one second to connect to the new leader.
 const DEPOSED_WAIT_MS: u64 = 2_000;
 
 /// Pause between two checks of Hiqlite's Raft metrics while waiting for the cluster's state to change.
@@ -71,14 +74,14 @@ pub struct Link {
     /// Whether this process runs a Hiqlite node itself, instead of being a client of a remote cluster.
     pub is_embedded: bool,
     stage: watch::Sender<Stage>,
-    /// The last view of the cluster that this process has fetched, or the reason why it has none. It is used only if the process
-    /// is a client of the Hiqlite cluster, and not one of its nodes.
+    /// The last view of the cluster that this process has fetched, or the reason why it has none. It is used
+    /// only if the process is a client of the Hiqlite cluster, and not one of its nodes.
     seen: watch::Sender<Result<View, String>>,
     revision: AtomicU64,
     /// The last known leader. While the cluster has no leader, this is still the previous one.
     led_by: watch::Sender<Option<NodeId>>,
-    /// The ID of the current leader, once that leader has answered a query and so proved that the connection works. It is 0
-    /// until then.
+    /// The ID of the current leader, once that leader has answered a query and so proved that the connection
+    /// works. It is 0 until then.
     reached: AtomicU64,
 }
 
@@ -109,7 +112,8 @@ impl Link {
         }
     }
 
-    /// Sets the connection state (waiting, connecting or up), and wakes the calls that wait for the connection.
+    /// Sets the connection state (waiting, connecting or up), and wakes the calls that wait for the
+    /// connection.
     pub fn enter(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }
@@ -157,8 +161,8 @@ impl Link {
         }
     }
 
-    /// Polls this process's view of the cluster until the predicate `holds` returns true, and returns that view. Returns `None`
-    /// at the deadline.
+    /// Polls this process's view of the cluster until the predicate `holds` returns true, and returns that
+    /// view. Returns `None` at the deadline.
     pub(super) async fn await_view(&self, deadline: Instant, holds: impl Fn(&View) -> bool) -> Option<View> {
         let mut ticks = tokio::time::interval(Duration::from_millis(POLL_INTERVAL_MS));
         let found = async {
@@ -205,9 +209,9 @@ impl Link {
         Err(no_quorum(&reason))
     }
 
-    /// Reads the `wanted` key ranges and the last write of `session` in one consistent query, retrying until the deadline. With
-    /// `Consistency::Linearizable`, the query sees all writes that were acknowledged before it. With `Consistency::Stale`, it is
-    /// answered locally if this process is itself a Hiqlite node.
+    /// Reads the `wanted` key ranges and the last write of `session` in one consistent query, retrying until
+    /// the deadline. With `Consistency::Linearizable`, the query sees all writes that were acknowledged
+    /// before it. With `Consistency::Stale`, it is answered locally if this process is itself a Hiqlite node.
     pub(super) async fn query(
         &self,
         deadline: Instant,
@@ -233,8 +237,9 @@ impl Link {
         }
     }
 
-    /// Updates the cached leader ID and store revision that this node reports. After a leader change, also sends test queries,
-    /// so that Hiqlite's client notices a dead connection. Errors are not returned, because the next read or write reports them.
+    /// Updates the cached leader ID and store revision that this node reports. After a leader change, also
+    /// sends test queries, so that Hiqlite's client notices a dead connection. Errors are not returned,
+    /// because the next read or write reports them.
     pub async fn refresh(&self) {
         let Stage::Up(client) = self.stage() else { return };
         if let Some(leader) = self.view().ok().and_then(|view| view.leader()) {
@@ -249,8 +254,8 @@ impl Link {
         }
     }
 
-    /// Sends several trivial queries, so that Hiqlite's client notices if its connection is dead. If one succeeds, records that
-    /// `leader` has been reached.
+    /// Sends several trivial queries, so that Hiqlite's client notices if its connection is dead. If one
+    /// succeeds, records that `leader` has been reached.
     async fn rouse(&self, client: &Client, leader: NodeId) {
         self.reached.store(0, Ordering::Relaxed);
         let timeout = Duration::from_millis(REFRESH_TIMEOUT_MS);
@@ -264,8 +269,9 @@ impl Link {
         }
     }
 
-    /// Waits for the result of `call`, and returns `None` at the deadline. If the leader changes meanwhile, waits only
-    /// `DEPOSED_WAIT_MS` more and then returns an unknown outcome, because the old leader's answer will not arrive.
+    /// Waits for the result of `call`, and returns `None` at the deadline. If the leader changes meanwhile,
+    /// waits only `DEPOSED_WAIT_MS` more and then returns an unknown outcome, because the old leader's answer
+    /// will not arrive.
     async fn answered<T>(
         &self,
         deadline: Instant,
@@ -286,8 +292,8 @@ impl Link {
         }
     }
 
-    /// Executes a write's SQL statement once, without retries. Returns the write's revision, or `None` if nothing was written
-    /// because a condition in the statement failed.
+    /// Executes a write's SQL statement once, without retries. Returns the write's revision, or `None` if
+    /// nothing was written because a condition in the statement failed.
     pub(super) async fn run(
         &self,
         client: &Client,
@@ -308,8 +314,8 @@ impl Link {
         Ok(revision)
     }
 
-    /// Creates Aspen's SQL tables if they do not exist yet. Some transient failures also return `Ok`, so the tables may still be
-    /// missing afterwards.
+    /// Creates Aspen's SQL tables if they do not exist yet. Some transient failures also return `Ok`, so the
+    /// tables may still be missing afterwards.
     pub(super) async fn make_tables(&self, client: &Client, deadline: Instant) -> Result<(), KvError> {
         let made = timeout_at(deadline, client.batch(schema())).await;
         let made = made.map_err(|_| no_quorum("no leader responded to the request to create the tables"))?;
@@ -347,8 +353,8 @@ async fn query_once(
     query::gather(wanted, lines.map_err(fault)?).ok_or(Fault::NoTables)
 }
 
-/// Sleeps before a retry. If the deadline leaves no time for one, fails instead with an "unavailable" error that quotes `last`,
-/// the reason for the last failure.
+/// Sleeps before a retry. If the deadline leaves no time for one, fails instead with an "unavailable" error
+/// that quotes `last`, the reason for the last failure.
 pub(super) async fn pause(deadline: Instant, last: &str) -> Result<(), KvError> {
     let pause = Duration::from_millis(RETRY_PAUSE_MS);
     if Instant::now() + pause >= deadline {

@@ -1,9 +1,9 @@
-//! Evaluates a transaction against rows that were already read from SQLite. The outcome says which branch runs, what each
-//! operation returns, and which changes must be written.
+//! Evaluates a transaction against rows that were already read from SQLite. The outcome says which branch
+//! runs, what each operation returns, and which changes must be written.
 //!
-//! The outcome is valid only while the keys that were read are unchanged. The SQL statement that writes the changes checks that.
-//! The write's revision is not known in advance, so the reply holds the placeholder [`PENDING`] until [`settle`] fills in the
-//! revision.
+//! The outcome is valid only while the keys that were read are unchanged. The SQL statement that writes the
+//! changes checks that. The write's revision is not known in advance, so the reply holds the placeholder
+//! [`PENDING`] until [`settle`] fills in the revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ use super::statement::{Guard, Step};
 use super::unsupported;
 use crate::query::{Found, Seen, Span, Wanted};
 
-/// Maximum number of keys that one range delete may remove. A larger delete is refused, because every key must be read before it
-/// is deleted.
+/// Maximum number of keys that one range delete may remove. A larger delete is refused, because every key
+/// must be read before it is deleted.
 const DELETE_MAX_KEYS: usize = 10_000;
 
 /// The placeholder for the revision of a write that is not applied yet.
@@ -36,8 +36,8 @@ pub(super) struct Outcome {
     pub guards: Vec<Guard>,
 }
 
-/// Maps each comparison and operation of a transaction to the key range that is read for it. Each number is an index into the
-/// list that `wanted` returns. An operation that needs no read has `None`.
+/// Maps each comparison and operation of a transaction to the key range that is read for it. Each number is
+/// an index into the list that `wanted` returns. An operation that needs no read has `None`.
 pub(super) struct SpanIndexes {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
@@ -90,8 +90,8 @@ fn put_step(op: &RequestOp) -> Option<Step> {
     }
 }
 
-/// Returns the list of key ranges (spans) that must be read to evaluate a transaction. Also returns, for each comparison and
-/// operation, the index of its range in that list.
+/// Returns the list of key ranges (spans) that must be read to evaluate a transaction. Also returns, for each
+/// comparison and operation, the index of its range in that list.
 pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     let mut wanted = Vec::new();
     let mut add_span = |want: Wanted| {
@@ -105,8 +105,8 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     });
     let compare = compare.collect();
     let mut of_op = |op: &RequestOp| {
-        // Read `spare` more rows than the operation needs, because earlier operations in the transaction may put or delete some
-        // of the keys.
+        // Read `spare` more rows than the operation needs, because earlier operations in the transaction may
+        // put or delete some of the keys.
         let spare = limits::TXN_OPS_MAX_COUNT;
         let (range, rows, bytes_max, keys_only) = match op.request.as_ref()? {
             OneOf::RequestDeleteRange(delete) => {
@@ -125,8 +125,8 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     (wanted, SpanIndexes { compare, success, failure })
 }
 
-/// Returns the maximum number of keys for one read: the request's `limit`, capped at `RANGE_MAX_KEYS`. A request without a limit
-/// gets that cap.
+/// Returns the maximum number of keys for one read: the request's `limit`, capped at `RANGE_MAX_KEYS`. A
+/// request without a limit gets that cap.
 pub(super) fn page_keys(request: &RangeRequest) -> usize {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     limit.unwrap_or(usize::MAX).min(limits::RANGE_MAX_KEYS)
@@ -203,8 +203,8 @@ fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
 /// How earlier operations in the same transaction have changed one key.
 #[derive(Default)]
 struct Touched {
-    /// Whether the transaction has deleted the key at some point. A later put then creates it as a new key, with a new create
-    /// revision and version.
+    /// Whether the transaction has deleted the key at some point. A later put then creates it as a new key,
+    /// with a new create revision and version.
     is_new: bool,
     /// The key's latest put in this transaction, or `None` if the latest operation on the key was a delete.
     put: Option<Put>,
@@ -281,7 +281,8 @@ impl Run {
         response
     }
 
-    /// Returns the keys that were read from a range, with the changes of the transaction's earlier operations applied.
+    /// Returns the keys that were read from a range, with the changes of the transaction's earlier operations
+    /// applied.
     fn live(&self, found: &Found) -> BTreeMap<Bytes, KeyValue> {
         let mut live: BTreeMap<Bytes, KeyValue> =
             found.rows.iter().map(|row| (row.key.clone(), row.clone())).collect();

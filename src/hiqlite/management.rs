@@ -20,11 +20,12 @@ const CONNECT_TIMEOUT_MS: u64 = 1_000;
 /// Timeout for a ping, and for asking a node for its view of the cluster.
 pub const PING_TIMEOUT_MS: u64 = 2_000;
 
-/// Maximum size of a response from Hiqlite's management API. It is generous: the metrics of a large cluster take tens of kilobytes.
+/// Maximum size of a response from Hiqlite's management API. It is generous: the metrics of a large cluster
+/// take tens of kilobytes.
 const ANSWER_MAX_BYTES: usize = 1024 * 1024;
 
-/// Maximum number of characters that an error message quotes from a response body. It applies to bodies that are not Hiqlite's
-/// JSON errors.
+/// Maximum number of characters that an error message quotes from a response body. It applies to bodies that
+/// are not Hiqlite's JSON errors.
 const REASON_MAX_CHARS: usize = 200;
 
 const _: () = assert!(PING_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
@@ -53,8 +54,8 @@ pub enum CallError {
         /// The underlying error.
         reason: String,
     },
-    /// The connection broke before the node had answered. This happens, for example, if the node is exiting, or if only one of
-    /// the two sides uses TLS.
+    /// The connection broke before the node had answered. This happens, for example, if the node is exiting,
+    /// or if only one of the two sides uses TLS.
     #[error("the Hiqlite node at {addr} closed the {scheme} connection without a response: {reason}")]
     BrokenOff {
         /// The node's API address.
@@ -223,8 +224,8 @@ impl Management {
             None if error.is_connect() || error.is_timeout() => {
                 CallError::Unreachable { addr, scheme, reason }
             }
-            // Any other failure counts as a connection that the node closed. For example, a server that expects TLS closes the
-            // connection when it receives plaintext.
+            // Any other failure counts as a connection that the node closed. For example, a server that
+            // expects TLS closes the connection when it receives plaintext.
             _ => CallError::BrokenOff { addr, scheme, reason },
         }
     }
@@ -265,8 +266,8 @@ fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rus
     if let Some(error) = error.downcast_ref() {
         return Some(error);
     }
-    // Check the error inside an `io::Error` separately, because `io::Error::source` skips it and returns that inner error's own
-    // source.
+    // Check the error inside an `io::Error` separately, because `io::Error::source` skips it and returns that
+    // inner error's own source.
     let held = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     held.and_then(|held| tls_error(held)).or_else(|| error.source().and_then(tls_error))
 }
@@ -282,8 +283,8 @@ pub(super) fn error_message(text: &str) -> String {
     }
 }
 
-/// Returns the message of the error's innermost cause. Unlike the outer message, it does not contain the node's address, which
-/// the caller adds itself.
+/// Returns the message of the error's innermost cause. Unlike the outer message, it does not contain the
+/// node's address, which the caller adds itself.
 fn root_cause(error: &reqwest::Error) -> String {
     let mut cause = std::error::Error::source(error);
     let mut last = if error.is_timeout() { "timed out".to_owned() } else { error.to_string() };

@@ -1,7 +1,9 @@
-//! The files in an embedded Hiqlite node's data directory that record the node's ID, its addresses, and whether it has been a member.
+//! The files in an embedded Hiqlite node's data directory that record the node's ID, its addresses, and
+//! whether it has been a member.
 //!
-//! A directory's node ID can never change, because the directory stores that node's Raft vote. The addresses cannot change
-//! either, because they are stored in the cluster's membership, where Hiqlite cannot update them.
+//! A directory's node ID can never change, because the directory stores that node's Raft vote. The addresses
+//! cannot change either, because they are stored in the cluster's membership, where Hiqlite cannot update
+//! them.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -10,18 +12,19 @@ use std::path::{Path, PathBuf};
 
 use super::ticket::Ticket;
 
-/// The name of the file that stores the ID and addresses (the ticket) of the node that owns the data directory. The name must
-/// stay stable.
+/// The name of the file that stores the ID and addresses (the ticket) of the node that owns the data
+/// directory. The name must stay stable.
 const TICKET_FILE: &str = "node";
-/// The name of the marker file that is created when the node first becomes a cluster member. The name must stay stable.
+/// The name of the marker file that is created when the node first becomes a cluster member. The name must
+/// stay stable.
 const MEMBER_FILE: &str = "member";
 /// The subdirectory of the data directory in which Hiqlite keeps its Raft log.
 const LOG_DIR: &str = "logs";
 /// If this environment variable is `true`, Hiqlite deletes its Raft log at startup.
 const RESET_VARIABLE: &str = "HQL_DANGER_RAFT_STATE_RESET";
 
-/// An embedded Hiqlite node's data directory, with the files that record which node owns it and whether that node has been a
-/// cluster member.
+/// An embedded Hiqlite node's data directory, with the files that record which node owns it and whether that
+/// node has been a cluster member.
 #[derive(Clone, Debug)]
 pub struct Membership {
     dir: PathBuf,
@@ -55,8 +58,8 @@ pub enum MemberError {
 }
 
 impl Membership {
-    /// Opens the data directory `dir`, and checks that it does not belong to another node. Any node ID and addresses stored
-    /// there must equal `ticket`. Writes nothing.
+    /// Opens the data directory `dir`, and checks that it does not belong to another node. Any node ID and
+    /// addresses stored there must equal `ticket`. Writes nothing.
     ///
     /// # Errors
     ///
@@ -80,7 +83,8 @@ impl Membership {
         }
     }
 
-    /// Creates the data directory and stores the node's ID and addresses in it. Call this before anything else is written there.
+    /// Creates the data directory and stores the node's ID and addresses in it. Call this before anything
+    /// else is written there.
     ///
     /// # Errors
     ///
@@ -96,8 +100,8 @@ impl Membership {
         self.dir.join(MEMBER_FILE).exists()
     }
 
-    /// Whether the node can resume as a cluster member: it has been one, and still has its Raft log. If the log is lost, or
-    /// `RESET_VARIABLE` makes Hiqlite delete it, the node must join again.
+    /// Whether the node can resume as a cluster member: it has been one, and still has its Raft log. If the
+    /// log is lost, or `RESET_VARIABLE` makes Hiqlite delete it, the node must join again.
     pub fn is_still_member(&self) -> bool {
         let has_log = fs::read_dir(self.dir.join(LOG_DIR)).is_ok_and(|mut files| files.next().is_some());
         self.was_member() && has_log && !std::env::var(RESET_VARIABLE).is_ok_and(|reset| reset == "true")

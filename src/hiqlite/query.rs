@@ -1,11 +1,11 @@
-//! Reads the store's current revision (its head), one client session and some key ranges (spans). All are read in one SQL
-//! statement, so they are consistent with each other.
+//! Reads the store's current revision (its head), one client session and some key ranges (spans). All are
+//! read in one SQL statement, so they are consistent with each other.
 //!
 //! # Invariants
 //!
-//! For each key range, the query returns at most the requested rows and bytes, plus one row that shows whether more keys follow.
-//! SQLite allows at most 500 `SELECT`s in one statement. That is enough for one per comparison of a transaction, and one per
-//! operation in its two branches.
+//! For each key range, the query returns at most the requested rows and bytes, plus one row that shows
+//! whether more keys follow. SQLite allows at most 500 `SELECT`s in one statement. That is enough for one per
+//! comparison of a transaction, and one per operation in its two branches.
 
 use aspen_model::next_key;
 use std::ops::Bound;
@@ -18,8 +18,9 @@ use uuid::Uuid;
 /// SQLite's limit on the number of `SELECT`s in one compound statement.
 const SELECTS_MAX_COUNT: usize = 500;
 
-// Check that the query for the largest transaction stays within SQLite's limit. It has one `SELECT` per comparison, one per
-// operation in each of the two branches, one for the store's revision, and one for the session.
+// Check that the query for the largest transaction stays within SQLite's limit. It has one `SELECT` per
+// comparison, one per operation in each of the two branches, one for the store's revision, and one for the
+// session.
 const _: () = assert!(3 * limits::TXN_OPS_MAX_COUNT + 2 <= SELECTS_MAX_COUNT);
 
 const HEAD: i64 = 0;
@@ -47,7 +48,8 @@ pub(super) struct Wanted {
 pub(super) struct Found {
     /// The first keys of the range with their values, in key order, up to the row and byte limits.
     pub rows: Vec<KeyValue>,
-    /// The key range that `rows` covers completely. It is shorter than the requested range if not all rows fit the limits.
+    /// The key range that `rows` covers completely. It is shorter than the requested range if not all rows
+    /// fit the limits.
     pub covered: Span,
     /// Whether the requested span may hold more keys than `rows` has.
     pub more: bool,
@@ -93,7 +95,8 @@ impl Span {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
-    /// Returns the SQL `WHERE` condition that selects the keys in this range, and appends its parameters to `params`.
+    /// Returns the SQL `WHERE` condition that selects the keys in this range, and appends its parameters to
+    /// `params`.
     pub fn condition(&self, params: &mut Params) -> &'static str {
         params.push(Param::Blob(self.start.to_vec()));
         match &self.end {
@@ -165,8 +168,8 @@ impl TryFrom<&mut Row<'_>> for Line {
     }
 }
 
-/// Splits the result's rows into the store's revision, the session and the key ranges. Returns `None` if the revision's row is
-/// missing, which means that the tables have not been created yet.
+/// Splits the result's rows into the store's revision, the session and the key ranges. Returns `None` if the
+/// revision's row is missing, which means that the tables have not been created yet.
 pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
     let mut head = None;
     let mut session = None;
@@ -201,7 +204,8 @@ pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
     Some(Seen { revision, forgotten, session, spans })
 }
 
-/// Keeps the leading rows that fit the row and byte limits in `wanted`, and computes the key range that those rows cover completely.
+/// Keeps the leading rows that fit the row and byte limits in `wanted`, and computes the key range that those
+/// rows cover completely.
 fn found(wanted: &Wanted, mut rows: Vec<(Bytes, Option<KeyValue>)>) -> Found {
     rows.sort_by(|(a, _), (b, _)| a.cmp(b));
     let fit = rows.iter().take(wanted.rows_max_count).take_while(|(_, row)| row.is_some()).count();

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use aspen_model::{BackendAddresses, Member, MembershipChanged, NodeId, Role};
 use serde::Deserialize;
 
-/// How long a Hiqlite leader may go without an answer from a majority before Aspen stops treating it as the leader. The value
-/// equals the longest election timeout of a remote Hiqlite cluster (one that Aspen only connects to as a client).
+/// How long a Hiqlite leader may go without an answer from a majority before Aspen stops treating it as the
+/// leader. The value equals the longest election timeout of a remote Hiqlite cluster (one that Aspen only
+/// connects to as a client).
 pub const QUORUM_LOST_AFTER_MS: u64 = 3_000;
 
 /// One Hiqlite node's view of its cluster.
@@ -72,8 +73,8 @@ impl View {
         self.current_term
     }
 
-    /// Returns the ID of the leader that this node knows of, if any. Also returns `None` if this node claims to be the leader,
-    /// but no majority has answered it for `QUORUM_LOST_AFTER_MS`.
+    /// Returns the ID of the leader that this node knows of, if any. Also returns `None` if this node claims
+    /// to be the leader, but no majority has answered it for `QUORUM_LOST_AFTER_MS`.
     pub fn leader(&self) -> Option<NodeId> {
         let is_deserted = self.current_leader == Some(self.id)
             && self.millis_since_quorum_ack.is_some_and(|ms| ms > QUORUM_LOST_AFTER_MS);

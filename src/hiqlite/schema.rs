@@ -1,36 +1,43 @@
 //! The SQL tables, and the triggers that apply the steps of a write.
 //!
-//! A write is a list of steps, such as puts and deletes. One `INSERT` puts them into the view `aspen_steps`, whose triggers run
-//! them in order. A single statement is used because it can both carry conditions and return the revision at which it was
-//! applied. For a transaction of several statements, Hiqlite returns only row counts.
+//! A write is a list of steps, such as puts and deletes. One `INSERT` puts them into the view `aspen_steps`,
+//! whose triggers run them in order. A single statement is used because it can both carry conditions and
+//! return the revision at which it was applied. For a transaction of several statements, Hiqlite returns only
+//! row counts.
 //!
-//! The names of tables and columns must stay stable: users query them with SQL, and they are stored on disk. Reading the tables
-//! is safe. Changing them directly, and not through the view, would not advance the revision.
+//! The names of tables and columns must stay stable: users query them with SQL, and they are stored on disk.
+//! Reading the tables is safe. Changing them directly, and not through the view, would not advance the
+//! revision.
 //!
 //! # Invariants
-//! Each client session stores the reply to its last write. A trigger deletes the least recently used sessions once there are
-//! more than [`SESSIONS_MAX_COUNT`], or once their replies total more than [`SESSION_REPLIES_MAX_BYTES`]. It frees a tenth of
-//! the limit at a time, because finding these sessions scans the whole table.
+//! Each client session stores the reply to its last write. A trigger deletes the least recently used sessions
+//! once there are more than [`SESSIONS_MAX_COUNT`], or once their replies total more than
+//! [`SESSION_REPLIES_MAX_BYTES`]. It frees a tenth of the limit at a time, because finding these sessions
+//! scans the whole table.
 
 use aspen_model::limits::{SESSION_REPLIES_MAX_BYTES, SESSIONS_MAX_COUNT};
 
-/// The `kind` value for a put in the view `aspen_steps`. In such a row, the column `key` is the key, `operand` is the value, and
-/// `number` is the lease ID. The values of all `STEP_` constants must stay stable.
+/// The `kind` value for a put in the view `aspen_steps`. In such a row, the column `key` is the key,
+/// `operand` is the value, and `number` is the lease ID. The values of all `STEP_` constants must stay
+/// stable.
 pub(super) const STEP_PUT: i64 = 1;
-/// The `kind` value for a range delete in the view `aspen_steps`. It deletes the keys from the column `key` up to but excluding
-/// the column `operand`.
+/// The `kind` value for a range delete in the view `aspen_steps`. It deletes the keys from the column `key`
+/// up to but excluding the column `operand`.
 pub(super) const STEP_DELETE: i64 = 2;
-/// The `kind` value for an open-ended delete in the view `aspen_steps`. It deletes the key in the column `key` and all keys after it.
+/// The `kind` value for an open-ended delete in the view `aspen_steps`. It deletes the key in the column
+/// `key` and all keys after it.
 pub(super) const STEP_DELETE_FROM: i64 = 3;
-/// The `kind` value in the view `aspen_steps` for storing a write's reply in its client session. In such a row, the column `key`
-/// is the session ID, `number` is the write's sequence number, and `operand` is the reply.
+/// The `kind` value in the view `aspen_steps` for storing a write's reply in its client session. In such a
+/// row, the column `key` is the session ID, `number` is the write's sequence number, and `operand` is the
+/// reply.
 pub(super) const STEP_SESSION: i64 = 4;
 
-/// When client sessions exceed their limits, an SQL trigger deletes the oldest ones until at most this many remain.
+/// When client sessions exceed their limits, an SQL trigger deletes the oldest ones until at most this many
+/// remain.
 const SESSIONS_KEPT_COUNT: u64 = SESSIONS_MAX_COUNT / 10 * 9;
 
-/// When client sessions exceed their limits, an SQL trigger deletes the oldest ones until their stored replies take at most this
-/// many bytes.
+/// When client sessions exceed their limits, an SQL trigger deletes the oldest ones until their stored
+/// replies take at most this many bytes.
 const SESSION_REPLIES_KEPT_BYTES: u64 = SESSION_REPLIES_MAX_BYTES / 10 * 9;
 
 /// The text in SQLite's error message that shows that the tables have not been created.

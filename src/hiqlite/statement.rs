@@ -1,5 +1,5 @@
-//! Builds the single SQL statement that applies a write's puts and deletes. The statement changes nothing if the keys that were
-//! read to compute the write have changed since.
+//! Builds the single SQL statement that applies a write's puts and deletes. The statement changes nothing if
+//! the keys that were read to compute the write have changed since.
 
 use aspen_model::{KvError, Session};
 use bytes::Bytes;
@@ -24,20 +24,21 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Builds the condition that the key range in `found` has not changed since it was read. It compares the number of keys and
-    /// their highest `mod_revision`. That is enough, because a put raises the highest revision, and a delete lowers the number
-    /// of keys.
+    /// Builds the condition that the key range in `found` has not changed since it was read. It compares the
+    /// number of keys and their highest `mod_revision`. That is enough, because a put raises the highest
+    /// revision, and a delete lowers the number of keys.
     pub fn of(found: &Found) -> Self {
         let newest = found.rows.iter().map(|row| row.mod_revision).max().unwrap_or(0);
         Self { span: found.covered.clone(), count: found.rows.len(), newest }
     }
 }
 
-/// Builds the SQL statement that applies `steps` if all `guards` hold. If a client session is given, the statement also stores
-/// the write's reply in it. The write then also requires that the session has not expired, and has not applied this sequence
-/// number or a later one.
+/// Builds the SQL statement that applies `steps` if all `guards` hold. If a client session is given, the
+/// statement also stores the write's reply in it. The write then also requires that the session has not
+/// expired, and has not applied this sequence number or a later one.
 ///
-/// When executed, the statement returns one row per step, each with the write's revision. It returns no rows if a condition fails.
+/// When executed, the statement returns one row per step, each with the write's revision. It returns no rows
+/// if a condition fails.
 pub(super) fn statement(
     steps: &[Step],
     guards: &[Guard],

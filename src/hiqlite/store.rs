@@ -1,8 +1,9 @@
 //! Serves reads and writes from Hiqlite.
 //!
-//! A write that only puts keys and has no comparisons is sent at once. Any other write first reads the keys that it depends on,
-//! and computes its outcome from them. If it changes anything, it is then sent with the condition that these keys are unchanged,
-//! and starts over if they have changed. In both cases, the write is one SQL statement.
+//! A write that only puts keys and has no comparisons is sent at once. Any other write first reads the keys
+//! that it depends on, and computes its outcome from them. If it changes anything, it is then sent with the
+//! condition that these keys are unchanged, and starts over if they have changed. In both cases, the write is
+//! one SQL statement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ impl HiqliteStore {
         let deadline = deadline();
         let blind = evaluate::blind(txn);
         let mut query_first = blind.is_none();
-        // Becomes `Some(deadline)` once an attempt has had an unknown outcome. From then on, any error is reported as an unknown
-        // outcome, because that attempt may have been applied.
+        // Becomes `Some(deadline)` once an attempt has had an unknown outcome. From then on, any error is
+        // reported as an unknown outcome, because that attempt may have been applied.
         let mut in_doubt = None;
         loop {
             let prepared = match (&blind, query_first) {
@@ -66,8 +67,8 @@ impl HiqliteStore {
                     "the tables were just created".to_owned()
                 }
                 Err(Fault::NotApplied(reason)) => reason,
-                // Fail instead of retrying. This attempt may have been applied, and without a client session a retry cannot
-                // detect that.
+                // Fail instead of retrying. This attempt may have been applied, and without a client session
+                // a retry cannot detect that.
                 Err(Fault::Unknown(_)) if session.is_none() => return Err(unknown(deadline)),
                 Err(Fault::Unknown(reason)) => {
                     in_doubt = Some(deadline);
@@ -80,8 +81,8 @@ impl HiqliteStore {
         }
     }
 
-    /// Reads the keys that the transaction depends on, and evaluates it. Returns the changes that must be written, or the final
-    /// reply if the transaction changes nothing or was already applied.
+    /// Reads the keys that the transaction depends on, and evaluates it. Returns the changes that must be
+    /// written, or the final reply if the transaction changes nothing or was already applied.
     async fn prepare(
         &self,
         session: Option<&Session>,
@@ -100,8 +101,8 @@ impl HiqliteStore {
         }
         let outcome = evaluate::run(txn, &span_indexes, &seen)?;
         if outcome.steps.is_empty() {
-            // The transaction changes nothing, so reply without writing. The reply is thus not stored in the session, and a
-            // retry may read newer data.
+            // The transaction changes nothing, so reply without writing. The reply is thus not stored in the
+            // session, and a retry may read newer data.
             return Ok(Prepared::Done(outcome.reply(seen.revision)));
         }
         Ok(Prepared::Send(outcome))
@@ -142,7 +143,8 @@ fn page(Found { mut rows, more, .. }: Found) -> RangeResponse {
     RangeResponse { kvs: rows, more, ..RangeResponse::default() }
 }
 
-/// The result of evaluating a write: its final reply if nothing must be written, or else the changes to send to Hiqlite.
+/// The result of evaluating a write: its final reply if nothing must be written, or else the changes to send
+/// to Hiqlite.
 enum Prepared {
     Done(Reply),
     Send(Outcome),
@@ -209,8 +211,8 @@ fn doubt(in_doubt: Option<Instant>, error: KvError) -> KvError {
     in_doubt.map_or(error, unknown)
 }
 
-/// Extracts the result of a transaction's only operation. This is needed because a single put or delete is run as a transaction
-/// with one operation.
+/// Extracts the result of a transaction's only operation. This is needed because a single put or delete is
+/// run as a transaction with one operation.
 fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
     let Some(ReplyOutcome::Txn(txn)) = outcome else { return outcome };
     match txn.responses.into_iter().next()?.response? {

@@ -1,7 +1,8 @@
-//! The ticket that identifies an embedded Hiqlite node when it is added to a cluster. It consists of the node's ID, Raft address
-//! and API address.
+//! The ticket that identifies an embedded Hiqlite node when it is added to a cluster. It consists of the
+//! node's ID, Raft address and API address.
 //!
-//! A ticket is not a secret. The node is authenticated by the cluster's shared secrets, which both sides already have.
+//! A ticket is not a secret. The node is authenticated by the cluster's shared secrets, which both sides
+//! already have.
 
 use std::net::SocketAddr;
 use std::str::FromStr;

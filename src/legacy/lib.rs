@@ -1,8 +1,8 @@
 //! The client API of Aspen's release 0.1.0, for programs that were written against it.
 //!
-//! New programs should use the crate `aspen-client`, which has watches, leases, locks and TLS too. This crate converts
-//! the old types to those of `aspen-model` and back, and re-exports the types that are still the same. It must never
-//! grow a feature, and no other part of Aspen may use it.
+//! New programs should use the crate `aspen-client`, which has watches, leases, locks and TLS too. This crate
+//! converts the old types to those of `aspen-model` and back, and re-exports the types that are still the
+//! same. It must never grow a feature, and no other part of Aspen may use it.
 //!
 //! | module | contents |
 //! |---|---|

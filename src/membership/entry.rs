@@ -1,10 +1,12 @@
-//! The machine's side of membership: how it gets a node ID, becomes a member, and returns after it has lost its data.
+//! The machine's side of membership: how it gets a node ID, becomes a member, and returns after it has lost
+//! its data.
 //!
-//! This is a state machine without I/O. A driver passes each [`Event`] to [`Entry::step`], and carries out the returned
-//! [`Action`]s in order. If an action has no answer, the driver completes it before starting the next action. Actions that have
-//! an answer run concurrently, and each ends with one event.
+//! This is a state machine without I/O. A driver passes each [`Event`] to [`Entry::step`], and carries out
+//! the returned [`Action`]s in order. If an action has no answer, the driver completes it before starting the
+//! next action. Actions that have an answer run concurrently, and each ends with one event.
 //!
-//! Each line below shows the event that begins a phase, the states and final actions of that phase, and its file:
+//! Each line below shows the event that begins a phase, the states and final actions of that phase, and its
+//! file:
 //!
 //! ```text
 //! Booted   examining -> Open | applying -> Restart                          (repair.rs)
@@ -15,7 +17,8 @@
 //! # Invariants
 //! - The old data files are not moved away before the cluster has committed the removal of the old ID.
 //! - A machine whose data directory records a cluster ID asks no other cluster for a node ID.
-//! - Nothing here holds a secret or changes the membership. The leader's reconciler makes the membership changes.
+//! - Nothing here holds a secret or changes the membership. The leader's reconciler makes the membership
+//!   changes.
 
 mod action;
 mod applicant;
@@ -97,8 +100,8 @@ pub struct Entry {
     phase: Phase,
 }
 
-/// The phase of the process's startup. Each phase after `Idle` begins with the `Event` of the same name, even if earlier phases
-/// were skipped.
+/// The phase of the process's startup. Each phase after `Idle` begins with the `Event` of the same name, even
+/// if earlier phases were skipped.
 enum Phase {
     Idle,
     Booted(Box<Repair>),
@@ -106,7 +109,8 @@ enum Phase {
     Started(Box<Running>),
 }
 
-/// The data that the state machine keeps across all startup phases, including the actions to return from the current step.
+/// The data that the state machine keeps across all startup phases, including the actions to return from the
+/// current step.
 struct Context {
     settings: Settings,
     /// The random number that will identify this machine's next data directory.
@@ -119,7 +123,8 @@ struct Context {
 }
 
 impl Entry {
-    /// Creates the state machine. `next_incarnation` is a random number that will identify the machine's next data directory.
+    /// Creates the state machine. `next_incarnation` is a random number that will identify the machine's next
+    /// data directory.
     pub fn new(settings: Settings, next_incarnation: u64) -> Self {
         let now = Duration::ZERO;
         let state = State::Examining;
@@ -139,8 +144,8 @@ impl Entry {
         self.cx.state
     }
 
-    /// Returns this node's answer to a poll of its host name, while this node has no node ID yet. The answer says whether this
-    /// node may bootstrap a cluster. `None` means that such polls are rejected.
+    /// Returns this node's answer to a poll of its host name, while this node has no node ID yet. The answer
+    /// says whether this node may bootstrap a cluster. `None` means that such polls are rejected.
     pub fn affiliation(&self) -> Option<Affiliation> {
         match &self.phase {
             Phase::Opened(newcomer) => newcomer.affiliation(&self.cx),
@@ -148,7 +153,8 @@ impl Entry {
         }
     }
 
-    /// Handles one event, and returns the actions that the driver must carry out, in order. `now` is the time on a monotonic clock.
+    /// Handles one event, and returns the actions that the driver must carry out, in order. `now` is the time
+    /// on a monotonic clock.
     pub fn step(&mut self, now: Duration, event: Event) -> Vec<Action> {
         let cx = &mut self.cx;
         cx.now = now;
@@ -180,8 +186,8 @@ impl Context {
         self.act(Action::Log(level, sentence));
     }
 
-    /// Shows `sentence`, the reason why the node waits, in its status and its log. Does nothing if the reason is the same as the
-    /// last one.
+    /// Shows `sentence`, the reason why the node waits, in its status and its log. Does nothing if the reason
+    /// is the same as the last one.
     fn wait(&mut self, sentence: String) {
         if self.last_logged_reason != sentence {
             self.last_logged_reason.clone_from(&sentence);

@@ -1,22 +1,23 @@
 //! Tracks the other nodes that this node knows, and decides by their public keys which of them may connect.
 //!
-//! A node may connect (is admitted) if an operator declared it as a peer (`--peer`, `POST /peers`), or if it is a member. This
-//! node learns the members from three sources:
+//! A node may connect (is admitted) if an operator declared it as a peer (`--peer`, `POST /peers`), or if it
+//! is a member. This node learns the members from three sources:
 //!
 //! - The member list in its own Raft log.
 //! - A newer member list that another member has reported.
-//! - A member list that this node once signed for a peer as proof of membership, but that is missing from its log, for example
-//!   after a rollback.
+//! - A member list that this node once signed for a peer as proof of membership, but that is missing from its
+//!   log, for example after a rollback.
 //!
-//! At startup, a process calls [`KnownNodes::restore`]. It applies the setting `peers` with [`KnownNodes::apply_list`], at
-//! startup and at each reload. While running, it passes in the members from its log with [`KnownNodes::set_members`], and the
-//! removed members from its replicated state with [`KnownNodes::set_former_members`].
+//! At startup, a process calls [`KnownNodes::restore`]. It applies the setting `peers` with
+//! [`KnownNodes::apply_list`], at startup and at each reload. While running, it passes in the members from
+//! its log with [`KnownNodes::set_members`], and the removed members from its replicated state with
+//! [`KnownNodes::set_former_members`].
 //!
 //! # Invariants
 //! - A public key that is neither declared nor a member's is never admitted.
-//! - Removing a member also drops its declaration as a peer. It stays refused even by a node that restarts or joins later with
-//!   that peer in its settings, because the replicated state records who was removed. Only a declaration at runtime admits it
-//!   again, until the declaring node's next start.
+//! - Removing a member also drops its declaration as a peer. It stays refused even by a node that restarts or
+//!   joins later with that peer in its settings, because the replicated state records who was removed. Only a
+//!   declaration at runtime admits it again, until the declaring node's next start.
 //! - At most `PEERS_MAX_COUNT` past members are remembered. The one that left first is forgotten first.
 
 mod error;
@@ -37,36 +38,42 @@ pub use self::list::{AppliedPeers, Origin, PeerList, refuse_contradictions};
 pub use self::stored::Stored;
 use crate::members::Members;
 
-/// The other nodes that this node knows and allows to connect: the members, and the peers that an operator has declared.
+/// The other nodes that this node knows and allows to connect: the members, and the peers that an operator
+/// has declared.
 #[derive(Clone, Debug)]
 pub struct KnownNodes {
     own: (NodeId, PublicKey),
     declared: BTreeMap<NodeId, NodeInfo>,
-    /// The keys of the peers that were declared in the setting `peers`, as opposed to those declared at runtime.
+    /// The keys of the peers that were declared in the setting `peers`, as opposed to those declared at
+    /// runtime.
     configured: BTreeSet<PublicKey>,
-    /// The public keys that the settings declare as members. A machine with such a key may ask the cluster for a node ID,
-    /// regardless of the ID in its `peers` entry.
+    /// The public keys that the settings declare as members. A machine with such a key may ask the cluster
+    /// for a node ID, regardless of the ID in its `peers` entry.
     listed: BTreeSet<PublicKey>,
     /// The membership in this node's log.
     members: Members,
     /// The membership that another member has reported, if it is newer than the one in this node's log.
     vouched: Members,
-    /// A member list that this node once signed for a peer as proof of membership, but that is missing from its own log, for
-    /// example after its data directory was rolled back. It is replaced if a node on that list reports a newer one.
+    /// A member list that this node once signed for a peer as proof of membership, but that is missing from
+    /// its own log, for example after its data directory was rolled back. It is replaced if a node on that
+    /// list reports a newer one.
     lost: Members,
-    /// The public keys of nodes that the next `set_members` will return for disconnecting. Each was admitted only because a peer
-    /// reported it as a member, and that report has since been replaced or dropped.
+    /// The public keys of nodes that the next `set_members` will return for disconnecting. Each was admitted
+    /// only because a peer reported it as a member, and that report has since been replaced or dropped.
     lapsed: BTreeSet<PublicKey>,
-    /// The keys of all nodes that this node has known as members, kept so that a removed member is not admitted again. They are
-    /// ordered by when they left, earliest first.
+    /// The keys of all nodes that this node has known as members, kept so that a removed member is not
+    /// admitted again. They are ordered by when they left, earliest first.
     past_members: Vec<PublicKey>,
-    /// The keys of removed members, as last read from the replicated state. It is `None` until the state has a cluster.
+    /// The keys of removed members, as last read from the replicated state. It is `None` until the state has
+    /// a cluster.
     former: Option<BTreeSet<PublicKey>>,
-    /// Whether `former` is up to date: it was read after the replicated state had applied the membership in `members`.
+    /// Whether `former` is up to date: it was read after the replicated state had applied the membership in
+    /// `members`.
     is_former_current: bool,
 }
 
-/// What a membership change has invalidated: the public keys to disconnect, and the outdated entries in the setting `peers`.
+/// What a membership change has invalidated: the public keys to disconnect, and the outdated entries in the
+/// setting `peers`.
 #[derive(Debug, Default)]
 pub struct Dismissed {
     /// The keys that are no longer admitted, and must be disconnected.
@@ -95,7 +102,8 @@ impl KnownNodes {
         }
     }
 
-    /// Admits `peer`, a node that an operator has declared at runtime. Its addresses replace those of an earlier declaration.
+    /// Admits `peer`, a node that an operator has declared at runtime. Its addresses replace those of an
+    /// earlier declaration.
     ///
     /// # Errors
     ///
@@ -133,8 +141,8 @@ impl KnownNodes {
         self.declared.remove(&node_id);
     }
 
-    /// Returns the public key of the declared peer `node_id`, if that peer is neither a member nor in the setting `peers`. Only
-    /// such a peer can be removed permanently with [`Self::forget`].
+    /// Returns the public key of the declared peer `node_id`, if that peer is neither a member nor in the
+    /// setting `peers`. Only such a peer can be removed permanently with [`Self::forget`].
     pub fn removable(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.declared.get(&node_id)?.public_key;
         (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
@@ -148,8 +156,8 @@ impl KnownNodes {
         self.declared.extract_if(.., is_in_the_way).map(|(_, info)| info.public_key).collect()
     }
 
-    /// Replaces the known members with `members`, the membership in this node's log. Returns the public keys that must now be
-    /// disconnected, and the entries in the setting `peers` that are now outdated.
+    /// Replaces the known members with `members`, the membership in this node's log. Returns the public keys
+    /// that must now be disconnected, and the entries in the setting `peers` that are now outdated.
     pub fn set_members(&mut self, mut members: Members) -> Dismissed {
         let is_member = members.nodes.remove(&self.own.0).is_some_and(|own| own.public_key == self.own.1);
         let mut before = self.keys_of_members();
@@ -172,20 +180,21 @@ impl KnownNodes {
             "a removed member is no longer admitted"
         );
         debug_assert!(self.past_members.len() <= PEERS_MAX_COUNT, "past members are forgotten");
-        // Declared peers that contradict the membership are dropped only if the membership includes this node. A new node first
-        // replays older memberships, which must not override its more recent declarations.
+        // Declared peers that contradict the membership are dropped only if the membership includes this
+        // node. A new node first replays older memberships, which must not override its more recent
+        // declarations.
         if is_member {
             self.undeclare_contradictions(&mut dismissed);
         }
         dismissed
     }
 
-    /// Records `former`, the keys of the removed members in the replicated state (oldest removal first), and drops the peer
-    /// declarations of those keys. Call this once the state has applied the membership that was last passed to
-    /// [`Self::set_members`].
+    /// Records `former`, the keys of the removed members in the replicated state (oldest removal first), and
+    /// drops the peer declarations of those keys. Call this once the state has applied the membership that
+    /// was last passed to [`Self::set_members`].
     ///
-    /// After a snapshot, `former` may have keys that this node never knew as members. Keys that were also in the previous call
-    /// are skipped, so a removed node that an operator has declared again stays admitted.
+    /// After a snapshot, `former` may have keys that this node never knew as members. Keys that were also in
+    /// the previous call are skipped, so a removed node that an operator has declared again stays admitted.
     pub fn set_former_members(&mut self, former: &[PublicKey]) -> Dismissed {
         let before = self.former.replace(former.iter().copied().collect()).unwrap_or_default();
         self.is_former_current = self.members.log_id.is_some();
@@ -199,18 +208,19 @@ impl KnownNodes {
         self.undeclare(declared.filter(|key| new.contains(key)).collect())
     }
 
-    /// Adopts `members`, a membership that the member `by` has reported, if it is newer than both the one in this node's log and
-    /// the last adopted report. Returns whether it was adopted. A node that knows no membership yet also accepts reports from
-    /// its declared peers, because it has no other source.
+    /// Adopts `members`, a membership that the member `by` has reported, if it is newer than both the one in
+    /// this node's log and the last adopted report. Returns whether it was adopted. A node that knows no
+    /// membership yet also accepts reports from its declared peers, because it has no other source.
     ///
-    /// Otherwise, the report may still replace `lost`, the member list that this node once signed but that its log lacks. For
-    /// that, `by` must be on that list, and the report must be newer than that list.
+    /// Otherwise, the report may still replace `lost`, the member list that this node once signed but that
+    /// its log lacks. For that, `by` must be on that list, and the report must be newer than that list.
     pub fn vouched(&mut self, by: NodeId, members: Members) -> bool {
         self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
     }
 
-    /// Whether this node would adopt a membership with the log ID `log_id`, if the node with the public key `key` reported it.
-    /// The membership must be newer than the known one, and come from a node that this node trusts to report it.
+    /// Whether this node would adopt a membership with the log ID `log_id`, if the node with the public key
+    /// `key` reported it. The membership must be newer than the known one, and come from a node that this
+    /// node trusts to report it.
     pub(crate) fn would_believe(&self, key: &PublicKey, log_id: Option<LogId>) -> bool {
         self.is_newer_report(key, log_id) || self.lost.has_key(key) && log_id > self.lost.log_id
     }
@@ -233,12 +243,13 @@ impl KnownNodes {
         true
     }
 
-    /// Handles evidence that the node with the public key `key` still runs as `node_id`. Drops the membership that a peer has
-    /// reported, if that report gives the key another ID while this node's log confirms `node_id`.
+    /// Handles evidence that the node with the public key `key` still runs as `node_id`. Drops the membership
+    /// that a peer has reported, if that report gives the key another ID while this node's log confirms
+    /// `node_id`.
     ///
-    /// Such a report may come from nodes that run on copied data directories, as in a restore test. It would keep the real
-    /// member out permanently. Dropping a true report does no harm, because the report arrives again: a node that is refused
-    /// presents the member lists that members have signed for it.
+    /// Such a report may come from nodes that run on copied data directories, as in a restore test. It would
+    /// keep the real member out permanently. Dropping a true report does no harm, because the report arrives
+    /// again: a node that is refused presents the member lists that members have signed for it.
     pub fn note_running(&mut self, node_id: NodeId, key: &PublicKey) {
         if id_among([&self.members.nodes], key) == Some(node_id) && self.admitted(key) != Some(node_id) {
             self.lapsed.extend(std::mem::take(&mut self.vouched).keys());
@@ -252,18 +263,19 @@ impl KnownNodes {
 
     /// The ID of the node with this key, if it is admitted.
     pub fn admitted(&self, key: &PublicKey) -> Option<NodeId> {
-        // A key can join again under another ID, so the order matters. A membership that a peer has reported comes first,
-        // because it is newer than this node's log.
+        // A key can join again under another ID, so the order matters. A membership that a peer has reported
+        // comes first, because it is newer than this node's log.
         id_among([&self.vouched.nodes, &self.members.nodes, &self.lost.nodes, &self.declared], key)
     }
 
-    /// Returns the key and the addresses of the known node `node_id`, as a membership or a peer declaration lists them.
+    /// Returns the key and the addresses of the known node `node_id`, as a membership or a peer declaration
+    /// lists them.
     pub fn info(&self, node_id: NodeId) -> Option<&NodeInfo> {
         self.recorded_info(node_id).or_else(|| self.lost.nodes.get(&node_id))
     }
 
-    /// Returns the key and the addresses of every declared peer, every member in this node's log, and every member that a peer
-    /// has reported. A node may occur several times.
+    /// Returns the key and the addresses of every declared peer, every member in this node's log, and every
+    /// member that a peer has reported. A node may occur several times.
     pub fn infos(&self) -> impl Iterator<Item = &NodeInfo> {
         self.declared.values().chain(self.members.nodes.values()).chain(self.vouched.nodes.values())
     }
@@ -278,8 +290,8 @@ impl KnownNodes {
         self.members().into_iter().chain(self.declared.keys().copied()).collect()
     }
 
-    /// The IDs of the other members. They come from this node's log, from a membership that a peer has reported, and from one
-    /// that this node once signed but that its log lacks.
+    /// The IDs of the other members. They come from this node's log, from a membership that a peer has
+    /// reported, and from one that this node once signed but that its log lacks.
     pub fn members(&self) -> BTreeSet<NodeId> {
         [&self.members, &self.vouched, &self.lost]
             .into_iter()
@@ -303,18 +315,20 @@ impl KnownNodes {
         self.past_members.contains(key)
     }
 
-    /// Whether this node is its cluster's only member, knows no other node, and does not remember `key` as a past member's.
+    /// Whether this node is its cluster's only member, knows no other node, and does not remember `key` as a
+    /// past member's.
     pub fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
         self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
     }
 
-    /// Like [`Self::admitted`], but ignores `lost`, a member list that this node once signed for a peer but that is missing from
-    /// its log. That list may never have been committed.
+    /// Like [`Self::admitted`], but ignores `lost`, a member list that this node once signed for a peer but
+    /// that is missing from its log. That list may never have been committed.
     fn recorded_id(&self, key: &PublicKey) -> Option<NodeId> {
         id_among([&self.vouched.nodes, &self.members.nodes, &self.declared], key)
     }
 
-    /// Like [`Self::info`], but ignores `lost`, the membership that this node once signed but that its log lacks.
+    /// Like [`Self::info`], but ignores `lost`, the membership that this node once signed but that its log
+    /// lacks.
     fn recorded_info(&self, node_id: NodeId) -> Option<&NodeInfo> {
         [&self.members.nodes, &self.vouched.nodes, &self.declared].into_iter().find_map(|it| it.get(&node_id))
     }
@@ -337,8 +351,9 @@ impl KnownNodes {
         Ok(())
     }
 
-    /// Appends `keys` to `past_members` as its newest entries, and evicts the oldest entries beyond `PEERS_MAX_COUNT`. If the
-    /// log does not list such a key as a member's, the next [`Self::set_members`] drops its peer declaration.
+    /// Appends `keys` to `past_members` as its newest entries, and evicts the oldest entries beyond
+    /// `PEERS_MAX_COUNT`. If the log does not list such a key as a member's, the next [`Self::set_members`]
+    /// drops its peer declaration.
     pub fn remember_members(&mut self, keys: &[PublicKey]) {
         self.past_members.retain(|known| !keys.contains(known));
         self.past_members.extend(keys);
@@ -346,8 +361,8 @@ impl KnownNodes {
         self.past_members.drain(..excess);
     }
 
-    /// Removes the peer declarations of `keys`, which belong to removed members. Returns those keys, to be disconnected, and the
-    /// entries of `peers` that the operator must correct.
+    /// Removes the peer declarations of `keys`, which belong to removed members. Returns those keys, to be
+    /// disconnected, and the entries of `peers` that the operator must correct.
     fn undeclare(&mut self, keys: Vec<PublicKey>) -> Dismissed {
         let removed = self.declared.extract_if(.., |_, info| keys.contains(&info.public_key));
         let mut removed_entries: Vec<_> = removed.map(|(node_id, info)| (node_id, info.public_key)).collect();
@@ -355,8 +370,8 @@ impl KnownNodes {
         Dismissed { keys, removed_entries, ignored: Vec::new() }
     }
 
-    /// Removes the peer declarations whose ID or public key contradicts the membership. Adds to `dismissed` the keys to
-    /// disconnect, and the entries in the setting `peers` that the operator must correct.
+    /// Removes the peer declarations whose ID or public key contradicts the membership. Adds to `dismissed`
+    /// the keys to disconnect, and the entries in the setting `peers` that the operator must correct.
     fn undeclare_contradictions(&mut self, dismissed: &mut Dismissed) {
         for (node_id, info) in std::mem::take(&mut self.declared) {
             let key = info.public_key;
@@ -373,8 +388,9 @@ impl KnownNodes {
         }
     }
 
-    /// Whether the setting `peers` lists this key as a plain peer, whose node ID is fixed. The operator must correct such an
-    /// entry if it becomes outdated. False for a key that is declared as a member, because its ID may change.
+    /// Whether the setting `peers` lists this key as a plain peer, whose node ID is fixed. The operator must
+    /// correct such an entry if it becomes outdated. False for a key that is declared as a member, because
+    /// its ID may change.
     fn is_fixed_entry(&self, key: &PublicKey) -> bool {
         self.configured.contains(key) && !self.listed.contains(key)
     }

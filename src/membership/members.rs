@@ -7,7 +7,8 @@ use aspen_store::types::{LogId, StoredMembership};
 use serde::Deserialize;
 use serde::Serialize;
 
-/// The cluster's members as of one log entry. This type is sent between nodes, so its format must stay stable.
+/// The cluster's members as of one log entry. This type is sent between nodes, so its format must stay
+/// stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The log entry that set this membership; absent if there is no cluster yet.
@@ -32,8 +33,8 @@ impl Members {
     }
 }
 
-/// Whether the voters for which `counts` returns true form a majority. In a joint membership, they must be a majority of both
-/// the old and the new voters.
+/// Whether the voters for which `counts` returns true form a majority. In a joint membership, they must be a
+/// majority of both the old and the new voters.
 pub fn is_quorum(membership: &StoredMembership, counts: impl Fn(NodeId) -> bool) -> bool {
     let sets = membership.get_joint_config();
     sets.iter().all(|voters| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2)

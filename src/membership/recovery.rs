@@ -1,8 +1,8 @@
 //! Keeps `aspen-node recover` from leaving two clusters that both acknowledge writes.
 //!
-//! A recovery turns one member into a new cluster. The recovered node and the old members exchange [`notices`] about it. Each
-//! old member then decides whether to stop (`decision`), and stores that in its [`record`]. [`watch`] is the state machine that
-//! drives these steps.
+//! A recovery turns one member into a new cluster. The recovered node and the old members exchange
+//! [`notices`] about it. Each old member then decides whether to stop (`decision`), and stores that in its
+//! [`record`]. [`watch`] is the state machine that drives these steps.
 //!
 //! # Invariants
 //!

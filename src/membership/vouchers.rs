@@ -1,20 +1,23 @@
-//! Lets a node prove its membership to a member that was down when the node joined, without help from a third member.
+//! Lets a node prove its membership to a member that was down when the node joined, without help from a third
+//! member.
 //!
-//! Gossip cannot always do this, because it needs a running member that both know. So each node collects a voucher from every
-//! member in advance: the member list as that member knows it, with that member's signature. A node also keeps the vouchers that
-//! those members hold, so the chain of signatures reaches members that it has never met. When a member rejects the node, the
-//! node presents all of its vouchers.
+//! Gossip cannot always do this, because it needs a running member that both know. So each node collects a
+//! voucher from every member in advance: the member list as that member knows it, with that member's
+//! signature. A node also keeps the vouchers that those members hold, so the chain of signatures reaches
+//! members that it has never met. When a member rejects the node, the node presents all of its vouchers.
 //!
 //! The caller passes in the functions that sign and verify.
 //!
 //! # Invariants
 //!
-//! - This node accepts another node's voucher only if it knows the signer as a member. The voucher's member list must also
-//!   include this node, and be newer than the one that this node knows. So a voucher cannot bring back a node whose removal is
-//!   known, or that left before this node joined.
-//! - This node accepts a voucher that it signed itself only if its own history lacks that membership, for example after a
-//!   rollback. Neither that voucher nor the ones that build on it admit a node that was removed in this node's history.
-//! - A node keeps at most [`VOUCHERS_MAX_BYTES`] of vouchers. It stops checking a caller's vouchers at the first invalid signature.
+//! - This node accepts another node's voucher only if it knows the signer as a member. The voucher's member
+//!   list must also include this node, and be newer than the one that this node knows. So a voucher cannot
+//!   bring back a node whose removal is known, or that left before this node joined.
+//! - This node accepts a voucher that it signed itself only if its own history lacks that membership, for
+//!   example after a rollback. Neither that voucher nor the ones that build on it admit a node that was
+//!   removed in this node's history.
+//! - A node keeps at most [`VOUCHERS_MAX_BYTES`] of vouchers. It stops checking a caller's vouchers at the
+//!   first invalid signature.
 
 #[cfg(test)]
 mod tests;
@@ -29,35 +32,39 @@ use aspen_store::types::LogId;
 use crate::known::KnownNodes;
 use crate::members::Members;
 
-/// The maximum number of vouchers (signed memberships) that a node keeps. The oldest are dropped first: only a member that has
-/// missed this many joins needs them.
+/// The maximum number of vouchers (signed memberships) that a node keeps. The oldest are dropped first: only
+/// a member that has missed this many joins needs them.
 const VOUCHERS_MAX_COUNT: usize = 32;
 
-/// The maximum total size of the vouchers (signed memberships) that a node keeps. `VOUCHERS_MAX_COUNT` vouchers fit if each
-/// lists 25 members.
+/// The maximum total size of the vouchers (signed memberships) that a node keeps. `VOUCHERS_MAX_COUNT`
+/// vouchers fit if each lists 25 members.
 pub const VOUCHERS_MAX_BYTES: u64 = 32 * 1024;
 
-/// A prefix of the bytes that are signed for a voucher (a signed membership). It prevents a signature that the same key made for
-/// another purpose from being accepted as a voucher. Must stay stable.
+/// A prefix of the bytes that are signed for a voucher (a signed membership). It prevents a signature that
+/// the same key made for another purpose from being accepted as a voucher. Must stay stable.
 const CONTEXT: &str = "aspen voucher 1";
 
-/// A function that checks a signature. Its arguments are the signer's public key, the message and the signature.
+/// A function that checks a signature. Its arguments are the signer's public key, the message and the
+/// signature.
 pub type Verify = fn(&PublicKey, &[u8], &[u8]) -> bool;
 
-/// The vouchers that a running node has collected: memberships that members have signed, with which it proves that it is a member.
+/// The vouchers that a running node has collected: memberships that members have signed, with which it proves
+/// that it is a member.
 #[derive(Debug, Default)]
 pub struct Collection {
-    /// The log ID of the newest membership that each member has signed, even if that voucher was dropped to stay within the limits.
+    /// The log ID of the newest membership that each member has signed, even if that voucher was dropped to
+    /// stay within the limits.
     signed: BTreeMap<PublicKey, LogId>,
     kept: Vec<Voucher>,
 }
 
 impl Collection {
-    /// Adds vouchers that were read from disk at startup, or received from members. A voucher is kept only if it is validly
-    /// signed for `cluster_id` and is the newest of its signer. The oldest vouchers are dropped to stay within the limits.
+    /// Adds vouchers that were read from disk at startup, or received from members. A voucher is kept only if
+    /// it is validly signed for `cluster_id` and is the newest of its signer. The oldest vouchers are dropped
+    /// to stay within the limits.
     pub fn add(&mut self, received: Vec<Voucher>, cluster_id: Option<ClusterId>, verify: Verify) {
-        // Vouchers of another cluster are dropped. They can be on disk because `recover` in an earlier release leaves the old
-        // cluster's vouchers in the data directory.
+        // Vouchers of another cluster are dropped. They can be on disk because `recover` in an earlier
+        // release leaves the old cluster's vouchers in the data directory.
         let is_valid = |voucher: &Voucher| cluster_id.is_some_and(|id| is_genuine(id, voucher, verify));
         for voucher in received {
             if self.signed.get(&voucher.signer) < Some(&voucher.log_id) && is_valid(&voucher) {
@@ -77,9 +84,10 @@ impl Collection {
         &self.kept
     }
 
-    /// Returns the members to ask for a voucher (a signed membership): those that have not yet signed `logged`, the membership
-    /// in this node's log. Only connected members that support cluster version 4 are returned. `connected` returns the highest
-    /// cluster version that a member supports, or `None` if it is not connected.
+    /// Returns the members to ask for a voucher (a signed membership): those that have not yet signed
+    /// `logged`, the membership in this node's log. Only connected members that support cluster version 4 are
+    /// returned. `connected` returns the highest cluster version that a member supports, or `None` if it is
+    /// not connected.
     pub fn due(
         &self,
         logged: &Members,
@@ -93,8 +101,9 @@ impl Collection {
     }
 }
 
-/// Answers a member's request for vouchers. Returns a new voucher, in which this node (`own`) signs the membership in its log,
-/// followed by the `kept` ones. Returns only `kept` if this node has no cluster ID or no membership yet.
+/// Answers a member's request for vouchers. Returns a new voucher, in which this node (`own`) signs the
+/// membership in its log, followed by the `kept` ones. Returns only `kept` if this node has no cluster ID or
+/// no membership yet.
 pub fn issue(
     own: (NodeId, PublicKey),
     cluster_id: Option<ClusterId>,
@@ -110,8 +119,8 @@ pub fn issue(
     [voucher].into_iter().chain(kept).collect()
 }
 
-/// Looks among `shown`, the vouchers that a peer has presented, for the newest one that this node (`own`) signed itself. Returns
-/// it if its signature is valid.
+/// Looks among `shown`, the vouchers that a peer has presented, for the newest one that this node (`own`)
+/// signed itself. Returns it if its signature is valid.
 pub fn own_among(
     own: (NodeId, PublicKey),
     cluster_id: ClusterId,
@@ -133,14 +142,15 @@ pub enum Logged {
     Nothing,
 }
 
-/// Whether this node's history lacks the membership entry that `voucher` names. `logged` is what this node's log has at that
-/// entry's index.
+/// Whether this node's history lacks the membership entry that `voucher` names. `logged` is what this node's
+/// log has at that entry's index.
 pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> bool {
     match logged {
         Logged::Nothing => true,
         Logged::Entry(log_id) if log_id != voucher.log_id => true,
-        // A matching log ID is not enough, because a rolled-back leader can write a different entry under the same ID. So the
-        // entry also counts as missing if the voucher lists a node that was never a member in this node's history.
+        // A matching log ID is not enough, because a rolled-back leader can write a different entry under the
+        // same ID. So the entry also counts as missing if the voucher lists a node that was never a member in
+        // this node's history.
         Logged::Entry(_) | Logged::Purged => voucher
             .members
             .values()
@@ -148,10 +158,11 @@ pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> b
     }
 }
 
-/// Checks the vouchers (signed memberships) that a peer has `shown`, and admits the nodes that they prove to be members. Returns
-/// the signers of the accepted vouchers, which may include this node.
+/// Checks the vouchers (signed memberships) that a peer has `shown`, and admits the nodes that they prove to
+/// be members. Returns the signers of the accepted vouchers, which may include this node.
 ///
-/// `lost` is this node's own voucher from [`own_among`]. Pass it only if this node's history lacks that voucher's membership.
+/// `lost` is this node's own voucher from [`own_among`]. Pass it only if this node's history lacks that
+/// voucher's membership.
 pub fn accept(
     known: &mut KnownNodes,
     cluster_id: ClusterId,
@@ -184,14 +195,15 @@ fn is_genuine(cluster_id: ClusterId, voucher: &Voucher, verify: Verify) -> bool 
     verify(&voucher.signer, &statement(cluster_id, voucher), &voucher.signature)
 }
 
-/// The newest voucher of each signer, among the vouchers that list `node_id` as a member. The newest of all comes first.
+/// The newest voucher of each signer, among the vouchers that list `node_id` as a member. The newest of all
+/// comes first.
 fn naming(node_id: NodeId, mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
     vouchers.retain(|voucher| voucher.members.contains_key(&node_id));
     newest(vouchers)
 }
 
-/// Keeps only the newest voucher of each signer, and sorts them newest first. Then drops the oldest until the rest fit
-/// `VOUCHERS_MAX_COUNT` and `VOUCHERS_MAX_BYTES`.
+/// Keeps only the newest voucher of each signer, and sorts them newest first. Then drops the oldest until the
+/// rest fit `VOUCHERS_MAX_COUNT` and `VOUCHERS_MAX_BYTES`.
 fn newest(mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
     vouchers.sort_by_key(|voucher| Reverse(voucher.log_id));
     let mut signers = BTreeSet::new();

@@ -1,15 +1,16 @@
-//! The requests to a node's agent, and the agent's answers. The agent is the component of each node that reports its status and
-//! runs operations on it, such as making a snapshot.
+//! The requests to a node's agent, and the agent's answers. The agent is the component of each node that
+//! reports its status and runs operations on it, such as making a snapshot.
 //!
-//! Both are sent between nodes as JSON. An answer may get new fields, each with a default, which older nodes ignore. A request
-//! must never get a new field, because an older node would do something other than what was asked. Add a new kind of request
-//! instead.
+//! Both are sent between nodes as JSON. An answer may get new fields, each with a default, which older nodes
+//! ignore. A request must never get a new field, because an older node would do something other than what was
+//! asked. Add a new kind of request instead.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role};
 
-/// A request to one particular node to report its status or run an operation. The node's agent component handles it.
+/// A request to one particular node to report its status or run an operation. The node's agent component
+/// handles it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AgentRequest {
@@ -100,8 +101,8 @@ pub struct NodeReport {
     /// The URLs that the node advertises to clients: its setting `advertise_client_urls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
-    /// Settings and measurements of the node that the choice of a leader and `aspen doctor` depend on. Absent if the node runs
-    /// an older version.
+    /// Settings and measurements of the node that the choice of a leader and `aspen doctor` depend on. Absent
+    /// if the node runs an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<NodeVitals>,
 }
@@ -116,8 +117,8 @@ pub struct NodeVitals {
     pub leader_priority: u32,
     /// Whether the node has been asked to stop. It still serves while it finishes its requests.
     pub is_stopping: bool,
-    /// The node's progress in a coordinated restart, in which members restart one after another. Absent unless it was asked for
-    /// such a restart.
+    /// The node's progress in a coordinated restart, in which members restart one after another. Absent
+    /// unless it was asked for such a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartTurn>,
     /// The node's setting `serve_relay`. Present if the node runs a relay server.
@@ -126,34 +127,36 @@ pub struct NodeVitals {
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
-    /// How far the node's applied state lags behind the leader, in milliseconds. The lag starts when the state was last known to
-    /// be current. It ends when a majority last confirmed the leader, as far as the node has heard.
+    /// How far the node's applied state lags behind the leader, in milliseconds. The lag starts when the
+    /// state was last known to be current. It ends when a majority last confirmed the leader, as far as the
+    /// node has heard.
     #[serde(default)]
     pub lag_ms: u64,
-    /// What the node's settings say about its machine and the cluster's intended members. Absent if the node runs an older version.
+    /// What the node's settings say about its machine and the cluster's intended members. Absent if the node
+    /// runs an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declaration: Option<Declaration>,
-    /// The problems that only this node can see. On the leader, they include the membership changes that it is making or waiting
-    /// to make.
+    /// The problems that only this node can see. On the leader, they include the membership changes that it
+    /// is making or waiting to make.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
 }
 
-/// A member's progress in a coordinated restart, in which members restart one after another. The variant names are sent as JSON,
-/// and must stay stable.
+/// A member's progress in a coordinated restart, in which members restart one after another. The variant
+/// names are sent as JSON, and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartTurn {
     /// The member is serving, and waits for other members to restart first.
     Waiting,
-    /// The member has claimed the next turn to restart. It polls the other members once more, and then stops unless one of them
-    /// must restart first.
+    /// The member has claimed the next turn to restart. It polls the other members once more, and then stops
+    /// unless one of them must restart first.
     Claimed,
 }
 
 impl NodeReport {
-    /// Sets `lag_entries` to the number of log entries up to the index `committed` that the node has not applied. Pass the
-    /// highest committed index that any node knows.
+    /// Sets `lag_entries` to the number of log entries up to the index `committed` that the node has not
+    /// applied. Pass the highest committed index that any node knows.
     pub fn count_lag_from(&mut self, committed: Option<u64>) {
         let behind = |index: Option<u64>| index.map_or(0, |index| index + 1);
         self.lag_entries = behind(committed).saturating_sub(behind(self.applied_index));
@@ -191,11 +194,11 @@ pub struct PeerPath {
 pub struct NodeView {
     /// The member.
     pub node_id: NodeId,
-    /// False if the member could not be reached to ask for its report. It can be true although `report` is absent, for example
-    /// if the member answered with an error.
+    /// False if the member could not be reached to ask for its report. It can be true although `report` is
+    /// absent, for example if the member answered with an error.
     pub reachable: bool,
-    /// When the member was last known to be reachable, in milliseconds since 1970. If it never was, this is when this process
-    /// began trying to reach it.
+    /// When the member was last known to be reachable, in milliseconds since 1970. If it never was, this is
+    /// when this process began trying to reach it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable_since_ms: Option<u64>,
     /// Why there is no report.
@@ -212,7 +215,8 @@ pub struct ClusterOverview {
     /// The cluster as the answering node sees it.
     #[serde(flatten)]
     pub status: ClusterStatus,
-    /// Each member's own report, or the reason why there is none, ordered by node ID. Empty in the answer of an older node.
+    /// Each member's own report, or the reason why there is none, ordered by node ID. Empty in the answer of
+    /// an older node.
     #[serde(default)]
     pub nodes: Vec<NodeView>,
 }

@@ -7,8 +7,8 @@ use super::{AuthChange, KeyRange, KvError};
 use crate::auth_error::{AuthError, AuthNoun};
 use crate::error::bad;
 
-/// The name of the superuser, and also of the role that may do everything. Administering users and roles requires this role, and
-/// authentication can be enabled only if the user `root` has it.
+/// The name of the superuser, and also of the role that may do everything. Administering users and roles
+/// requires this role, and authentication can be enabled only if the user `root` has it.
 pub const ROOT: &str = "root";
 
 /// Longest name of a user or a role.
@@ -92,8 +92,9 @@ pub(crate) fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
         .ok_or_else(|| bad(format!("the {what} name is longer than {NAME_MAX_BYTES} bytes")))
 }
 
-/// Checks that a request to add a user or change a password holds only a password hash, because a plaintext password must not
-/// reach the Raft log. `hash` must be empty exactly if the user has no password (`has_none`).
+/// Checks that a request to add a user or change a password holds only a password hash, because a plaintext
+/// password must not reach the Raft log. `hash` must be empty exactly if the user has no password
+/// (`has_none`).
 fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
     if !password.is_empty() || hash.len() > SECRET_MAX_BYTES || hash.is_empty() != has_none {
         return Err(bad("the password is not hashed".to_owned()));
@@ -102,8 +103,8 @@ fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
 }
 
 impl Permission {
-    /// The range of keys that the permission covers. An empty start key is read as the lowest possible key, because etcd's tools
-    /// send it to mean all keys.
+    /// The range of keys that the permission covers. An empty start key is read as the lowest possible key,
+    /// because etcd's tools send it to mean all keys.
     pub fn range(&self) -> KeyRange {
         let key = if self.key.is_empty() { bytes::Bytes::from_static(b"\0") } else { self.key.clone() };
         KeyRange { key, range_end: self.range_end.clone() }

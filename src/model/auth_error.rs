@@ -3,7 +3,8 @@
 use serde::Deserialize;
 use serde::Serialize;
 
-/// Why a request failed authentication or authorization, or why a change to users, roles or clients was refused.
+/// Why a request failed authentication or authorization, or why a change to users, roles or clients was
+/// refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum AuthError {
     /// A user tried to log in while authentication is disabled.
@@ -84,10 +85,12 @@ pub enum AuthError {
         /// A description of its permissions.
         rights: String,
     },
-    /// The presented key or token belongs to no client or node: it was revoked, or this cluster never admitted it.
+    /// The presented key or token belongs to no client or node: it was revoked, or this cluster never
+    /// admitted it.
     #[error("the key or token was revoked, or this cluster never admitted it")]
     NotAdmitted,
-    /// The client's one-time ticket for registering its public key has already been used to register a different key.
+    /// The client's one-time ticket for registering its public key has already been used to register a
+    /// different key.
     #[error("the ticket of client '{name}' was already used by another key")]
     TicketUsed {
         /// The client.
@@ -191,6 +194,6 @@ impl AuthError {
     }
 }
 
-/// The maximum number of registered clients (programs with their own public key or token) in one cluster. Every member keeps all
-/// of them in memory.
+/// The maximum number of registered clients (programs with their own public key or token) in one cluster.
+/// Every member keeps all of them in memory.
 pub const CLIENTS_MAX_COUNT: usize = 1_024;

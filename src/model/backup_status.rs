@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 pub struct BackupStatus {
     /// The time of the reply.
     pub now_ms: u64,
-    /// When a backup was last stored, or 0 if none is recorded. Absent until the answering node has caught up with the cluster
-    /// after its start.
+    /// When a backup was last stored, or 0 if none is recorded. Absent until the answering node has caught up
+    /// with the cluster after its start.
     pub last_backup_ms: Option<u64>,
-    /// The latest time to which a backup chain (a backup plus the changes since) can restore the data. Absent if no running
-    /// member has received a progress report from a process that writes such a chain.
+    /// The latest time to which a backup chain (a backup plus the changes since) can restore the data. Absent
+    /// if no running member has received a progress report from a process that writes such a chain.
     pub chain_restorable_ms: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! Types for bootstrapping a cluster from several initial members, each of which is configured with the others as its peers.
+//! Types for bootstrapping a cluster from several initial members, each of which is configured with the
+//! others as its peers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,13 +53,14 @@ pub struct Founding {
     pub cluster_id: ClusterId,
     /// The initial members.
     pub founders: Founders,
-    /// The incarnation of each initial member: the random number that identifies the data directory in which its vote is stored.
+    /// The incarnation of each initial member: the random number that identifies the data directory in which
+    /// its vote is stored.
     pub incarnations: BTreeMap<NodeId, u64>,
 }
 
 impl Founding {
-    /// The incarnation (the data directory's random ID) that the initial member with this ID and key had at the bootstrap.
-    /// Returns `None` if there is no such member.
+    /// The incarnation (the data directory's random ID) that the initial member with this ID and key had at
+    /// the bootstrap. Returns `None` if there is no such member.
     pub fn incarnation_of(&self, node_id: NodeId, public_key: &PublicKey) -> Option<u64> {
         self.incarnations.get(&node_id).copied().filter(|_| self.founders.has(node_id, public_key))
     }

@@ -1,5 +1,5 @@
-//! Validates and splits a backup's catalog. The catalog is what a backup holds besides keys: leases, users, roles, clients, and
-//! options for the restore.
+//! Validates and splits a backup's catalog. The catalog is what a backup holds besides keys: leases, users,
+//! roles, clients, and options for the restore.
 
 use prost::Message;
 
@@ -8,8 +8,8 @@ use super::messages::authpb::{Permission, Role, User};
 use super::{AuthNoun, BackupCatalog, BackupLease, Client, limits};
 use crate::auth::{self, SECRET_MAX_BYTES};
 
-/// A large backup catalog is split into parts, and a new part begins once the current one has reached this size. That is about
-/// the size of one chunk of keys in a backup.
+/// A large backup catalog is split into parts, and a new part begins once the current one has reached this
+/// size. That is about the size of one chunk of keys in a backup.
 const PART_MAX_BYTES: usize = 256 * 1024;
 
 impl BackupCatalog {
@@ -18,8 +18,8 @@ impl BackupCatalog {
         self.auth_enabled || !(self.users.is_empty() && self.roles.is_empty() && self.clients.is_empty())
     }
 
-    /// Checks that every lease, user, role and client in this backup catalog is valid, and that the number of leases is within
-    /// the limit.
+    /// Checks that every lease, user, role and client in this backup catalog is valid, and that the number of
+    /// leases is within the limit.
     ///
     /// # Errors
     ///
@@ -97,8 +97,8 @@ fn check_role(role: &Role) -> Result<(), String> {
 }
 
 fn check_client(client: &Client) -> Result<(), String> {
-    // A client that has redeemed its ticket has both the ticket's hash and a key. `validate` is meant for new clients, and
-    // refuses that combination. So a copy without the ticket is validated.
+    // A client that has redeemed its ticket has both the ticket's hash and a key. `validate` is meant for new
+    // clients, and refuses that combination. So a copy without the ticket is validated.
     let is_redeemed = client.ticket_hash.len() == 32 && !client.public_key.is_empty();
     let ticket_hash = if is_redeemed { Default::default() } else { client.ticket_hash.clone() };
     let checked = Client { ticket_hash, ..client.clone() }.validate();

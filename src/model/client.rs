@@ -5,7 +5,8 @@ use crate::error::bad;
 
 const NAME_MAX_BYTES: usize = 64;
 
-/// The limit on one client's roles and key ranges, counted together. A client that needs more ranges can get them through a role.
+/// The limit on one client's roles and key ranges, counted together. A client that needs more ranges can get
+/// them through a role.
 const GRANTS_MAX_COUNT: usize = 16;
 
 impl Client {
@@ -14,11 +15,13 @@ impl Client {
         !self.read_only && self.roles.iter().any(|role| role == ROOT)
     }
 
-    /// Checks that this client can still use its one-time ticket to register a public key at the time `now_ms`.
+    /// Checks that this client can still use its one-time ticket to register a public key at the time
+    /// `now_ms`.
     ///
     /// # Errors
     ///
-    /// [`AuthError::TicketUsed`] if the client already has a key, and [`AuthError::TicketExpired`] if the ticket has expired.
+    /// [`AuthError::TicketUsed`] if the client already has a key, and [`AuthError::TicketExpired`] if the
+    /// ticket has expired.
     pub fn ensure_open_ticket(&self, now_ms: u64) -> Result<(), AuthError> {
         if !self.public_key.is_empty() {
             return Err(AuthError::TicketUsed { name: self.name.clone() });
@@ -29,8 +32,8 @@ impl Client {
         Ok(())
     }
 
-    /// Checks that a new client is valid: its name, its roles and key ranges, and that it has exactly one of a key, a token and
-    /// a ticket.
+    /// Checks that a new client is valid: its name, its roles and key ranges, and that it has exactly one of
+    /// a key, a token and a ticket.
     ///
     /// # Errors
     ///

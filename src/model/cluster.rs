@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PendingUpgrade, PublicKey, Revision};
 
-/// Separates the clauses of [`ClusterStatus::detail`]. `aspen status` takes the first clause as its headline, also from
-/// released nodes, so this text must stay stable.
+/// Separates the clauses of [`ClusterStatus::detail`]. `aspen status` takes the first clause as its headline,
+/// also from released nodes, so this text must stay stable.
 #[doc(hidden)]
 pub const CLAUSE_SEPARATOR: &str = "; ";
 
-/// The node ID, public key and addresses that are needed to contact a node. A node's ticket is a string that encodes them.
+/// The node ID, public key and addresses that are needed to contact a node. A node's ticket is a string that
+/// encodes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// The node's id.
@@ -94,10 +95,11 @@ pub enum DiskState {
     Well,
     /// A write has been in progress for longer than is normal.
     Slow,
-    /// The free space is below the amount that the node keeps in reserve. The node accepts deletes and compactions, but no write
-    /// that adds data.
+    /// The free space is below the amount that the node keeps in reserve. The node accepts deletes and
+    /// compactions, but no write that adds data.
     Full,
-    /// Even the reserved free space is almost used up. The node accepts no writes from clients, and no entries from a leader.
+    /// Even the reserved free space is almost used up. The node accepts no writes from clients, and no
+    /// entries from a leader.
     Exhausted,
     /// A write is taking, or recently took, so long that the node must not lead.
     Stalled,
@@ -115,8 +117,8 @@ impl DiskState {
         }
     }
 
-    /// Whether a disk in this state is healthy enough for its node to lead. If false, the node should leave the leadership to
-    /// another voter if one can take it.
+    /// Whether a disk in this state is healthy enough for its node to lead. If false, the node should leave
+    /// the leadership to another voter if one can take it.
     pub fn may_lead(self) -> bool {
         matches!(self, Self::Well | Self::Slow)
     }
@@ -129,8 +131,8 @@ pub struct DiskStatus {
     pub state: DiskState,
     /// Bytes that are free on the data directory's file system; absent if the data is in memory.
     pub free_bytes: Option<u64>,
-    /// Bytes of disk space that the node keeps free as a reserve. If less than this is free, writes that add data are refused.
-    /// Absent if the data is in memory.
+    /// Bytes of disk space that the node keeps free as a reserve. If less than this is free, writes that add
+    /// data are refused. Absent if the data is in memory.
     pub reserve_bytes: Option<u64>,
     /// How long the current disk sync has been running, in milliseconds; 0 if no sync is in progress.
     pub sync_ms: u64,
@@ -164,16 +166,18 @@ pub struct Member {
     /// The addresses at which the member listens, if the cluster uses the backend `hiqlite`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<BackendAddresses>,
-    /// The last log index that the leader knows to be on this member's disk; absent if the answering node hears from no leader.
+    /// The last log index that the leader knows to be on this member's disk; absent if the answering node
+    /// hears from no leader.
     pub matched_index: Option<u64>,
-    /// Time since the leader last heard from this member, in milliseconds. Absent for the leader itself, and if the answering
-    /// node hears from no leader.
+    /// Time since the leader last heard from this member, in milliseconds. Absent for the leader itself, and
+    /// if the answering node hears from no leader.
     pub last_heard_ms: Option<u64>,
-    /// The newest cluster version that this member's build supports, as the member reports it. Absent until the leader has
-    /// received that report.
+    /// The newest cluster version that this member's build supports, as the member reports it. Absent until
+    /// the leader has received that report.
     #[serde(default)]
     pub supports_version: Option<ClusterVersion>,
-    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new node ID.
+    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new
+    /// node ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
@@ -192,7 +196,8 @@ pub struct MemberProgress {
 /// The facts about the cluster that only its leader knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
-    /// A node that has applied this log index holds every write that was acknowledged before a majority last confirmed the leader.
+    /// A node that has applied this log index holds every write that was acknowledged before a majority last
+    /// confirmed the leader.
     pub applied_index: u64,
     /// Time since a majority of the voters last confirmed the leader.
     pub confirmed_ago: Duration,
@@ -207,11 +212,12 @@ pub struct ClusterStatus {
     pub node_id: NodeId,
     /// The ID of the answering node's cluster, once it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The cluster version: the feature level that all members support, which determines the requests that the cluster accepts.
-    /// Absent on a backend that has none.
+    /// The cluster version: the feature level that all members support, which determines the requests that
+    /// the cluster accepts. Absent on a backend that has none.
     #[serde(default)]
     pub cluster_version: Option<ClusterVersion>,
-    /// The pending upgrade of the cluster version. Present while a member supports a newer version than the cluster has.
+    /// The pending upgrade of the cluster version. Present while a member supports a newer version than the
+    /// cluster has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Box<PendingUpgrade>>,
     /// Whether the node is serving, or why it is not.
@@ -248,10 +254,12 @@ pub struct ClusterStatus {
 /// A change to who belongs to the cluster and who votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChange {
-    /// The new set of voters, to which `promote` and `remove` are then applied. Each must be a member already, and a voter that
-    /// is not listed becomes a learner. If this field is absent, the current voters are used.
+    /// The new set of voters, to which `promote` and `remove` are then applied. Each must be a member
+    /// already, and a voter that is not listed becomes a learner. If this field is absent, the current voters
+    /// are used.
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if `voters` is absent.
+    /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if
+    /// `voters` is absent.
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster altogether.
     pub remove: BTreeSet<NodeId>,
@@ -289,8 +297,8 @@ pub struct MembershipChanged {
     pub voters: BTreeSet<NodeId>,
     /// The learners, which replicate the log without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// The log index of the change. If the change removed the answering node, this is the index of the last membership change
-    /// that the node received.
+    /// The log index of the change. If the change removed the answering node, this is the index of the last
+    /// membership change that the node received.
     pub log_index: u64,
 }
 

@@ -79,7 +79,8 @@ pub enum ClusterError {
         /// Why the transfer failed.
         reason: String,
     },
-    /// A node responds, but did not catch up with the leader's log while the request waited. It continues to catch up by itself.
+    /// A node responds, but did not catch up with the leader's log while the request waited. It continues to
+    /// catch up by itself.
     #[error(
         "node {node_id} is still catching up: after {waited_ms} ms its log is at index {matched}, and must reach {needed}"
     )]
@@ -145,8 +146,8 @@ impl ClusterError {
             Self::Unreachable { .. } => {
                 "check that the node is running, that its ticket is current, and that its UDP port is reachable"
             }
-            // The usual advice for a write with an unknown outcome is to retry in the same session, or to read the keys. Neither
-            // applies to a cluster operation.
+            // The usual advice for a write with an unknown outcome is to retry in the same session, or to
+            // read the keys. Neither applies to a cluster operation.
             Self::Kv(KvError::OutcomeUnknown { .. }) => {
                 "before you retry, check whether it took effect with `aspen member list` or `aspen ticket list`"
             }

@@ -36,8 +36,8 @@ pub struct Loss {
     pub is_survived: bool,
 }
 
-/// What `aspen doctor` has measured of one member. The optional measurements are absent if the member did not answer, or if its
-/// version does not report them.
+/// What `aspen doctor` has measured of one member. The optional measurements are absent if the member did not
+/// answer, or if its version does not report them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberCheck {
     /// The member.
@@ -52,14 +52,15 @@ pub struct MemberCheck {
     pub leader_priority: Option<u32>,
     /// The member's setting `serve_relay`. Present if the member runs a relay server.
     pub serve_relay: Option<String>,
-    /// How far the member's clock is ahead of the clock of the node that ran the check, in milliseconds. The value may be off by
-    /// up to half a round trip.
+    /// How far the member's clock is ahead of the clock of the node that ran the check, in milliseconds. The
+    /// value may be off by up to half a round trip.
     pub clock_offset_ms: Option<i64>,
     /// The moving average of its log's fsync time, in microseconds.
     pub fsync_us: Option<u64>,
     /// The member's network paths to the other members.
     pub paths: Vec<PeerPath>,
-    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new node ID.
+    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new
+    /// node ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }

@@ -31,8 +31,8 @@ pub fn parse(text: &str) -> Option<Duration> {
     }
 }
 
-/// Formats a duration for a message, rounded down to a whole number of one unit. It uses the largest unit in which that number
-/// is at least 2. For example, 90 seconds become `90 s`, and 150 seconds become `2 min`.
+/// Formats a duration for a message, rounded down to a whole number of one unit. It uses the largest unit in
+/// which that number is at least 2. For example, 90 seconds become `90 s`, and 150 seconds become `2 min`.
 pub fn human(duration: Duration) -> String {
     match duration.as_secs() {
         0..2 => format!("{} ms", duration.as_millis()),

@@ -1,7 +1,7 @@
 //! Why a read or a write failed. Each error has a stable code, a message, and advice on what to do.
 //!
-//! The errors are sent between nodes, and stored with client sessions to answer retries. So new variants go to the end, and the
-//! fields of a variant never change.
+//! The errors are sent between nodes, and stored with client sessions to answer retries. So new variants go
+//! to the end, and the fields of a variant never change.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
 
-/// The Hiqlite backend starts the `reason` of its [`KvError::NoQuorum`] errors with this prefix. `KvError::action` checks for
-/// the prefix, because a Hiqlite cluster needs different advice.
-/// The released error has no field for the backend, so this text must stay stable.
+/// The Hiqlite backend starts the `reason` of its [`KvError::NoQuorum`] errors with this prefix.
+/// `KvError::action` checks for the prefix, because a Hiqlite cluster needs different advice. The released
+/// error has no field for the backend, so this text must stay stable.
 const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 
 /// Where the leader is, as far as the answering node knows.
@@ -76,14 +76,15 @@ pub enum KvError {
         /// The last sequence number that the session has applied.
         last: u64,
     },
-    /// The write's session is unknown, and may have expired. The write is refused, because it may be a retry of one that was
-    /// already applied.
+    /// The write's session is unknown, and may have expired. The write is refused, because it may be a retry
+    /// of one that was already applied.
     #[error(
         "the session is unknown, and sessions up to revision {forgotten} have expired: this write may already have been applied"
     )]
     SessionExpired {
-        /// The revision up to which sessions have expired. A write in an unknown session is accepted as new only if its `since`
-        /// is at least this revision. `since` is a revision that the client saw before it first sent the write.
+        /// The revision up to which sessions have expired. A write in an unknown session is accepted as new
+        /// only if its `since` is at least this revision. `since` is a revision that the client saw before it
+        /// first sent the write.
         forgotten: Revision,
     },
     /// The requested revision has been compacted.
@@ -102,7 +103,8 @@ pub enum KvError {
         /// The store's current revision.
         current: Revision,
     },
-    /// This node is not the leader, and could not forward the request. The caller may be able to reach the leader directly.
+    /// This node is not the leader, and could not forward the request. The caller may be able to reach the
+    /// leader directly.
     #[error("this node is not the leader and could not forward the request to it: {reason}")]
     NotLeader {
         /// The leader.
@@ -175,7 +177,8 @@ pub enum KvError {
         /// An upper estimate of the disk space that the write needs.
         needed_bytes: u64,
     },
-    /// A restore was refused, because the store has keys and the request did not allow replacing them. Nothing was changed.
+    /// A restore was refused, because the store has keys and the request did not allow replacing them.
+    /// Nothing was changed.
     #[error("the store is not empty: it holds {} at revision {revision}, and the restore is not allowed to replace keys", key_count(*keys))]
     NotEmpty {
         /// The number of keys in the store.
@@ -183,8 +186,8 @@ pub enum KvError {
         /// The store's revision.
         revision: Revision,
     },
-    /// The request belongs to a restore that is no longer in progress: it was aborted, or another restore has started. The data
-    /// that it had uploaded is discarded, and the store's keys are unchanged.
+    /// The request belongs to a restore that is no longer in progress: it was aborted, or another restore has
+    /// started. The data that it had uploaded is discarded, and the store's keys are unchanged.
     #[error(
         "restore {id} is not in progress: it was aborted, or another restore has started; no keys were changed"
     )]
@@ -246,7 +249,8 @@ pub enum KvError {
         /// What is wrong with the write.
         reason: String,
     },
-    /// The node is overloaded: other reads and their unsent replies have used up the memory that it allows for replies.
+    /// The node is overloaded: other reads and their unsent replies have used up the memory that it allows
+    /// for replies.
     #[error("the node is overloaded: reads in progress and unsent replies have used up its {} of reply memory", ByteSize(*max_bytes as u64))]
     RepliesFull {
         /// The node's memory limit for replies.
@@ -359,7 +363,8 @@ pub enum KvError {
     /// An error of authentication or permissions, or of a change to users, roles or clients.
     #[error(transparent)]
     Auth(AuthError),
-    /// The answering node did not finish a read before its deadline, although the node's disk is not known to be stalled.
+    /// The answering node did not finish a read before its deadline, although the node's disk is not known to
+    /// be stalled.
     #[error(
         "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, lags behind the leader, or has slow storage"
     )]
@@ -381,7 +386,8 @@ pub enum KvError {
 }
 
 impl KvError {
-    /// Builds the [`Self::NoQuorum`] error for a node that cannot reach its Hiqlite cluster, or finds no leader there.
+    /// Builds the [`Self::NoQuorum`] error for a node that cannot reach its Hiqlite cluster, or finds no
+    /// leader there.
     pub fn hiqlite_unavailable(waited_ms: u64, reason: &str) -> Self {
         Self::NoQuorum { waited_ms, reason: format!("{HIQLITE_UNAVAILABLE}{reason}") }
     }
@@ -525,8 +531,8 @@ impl KvError {
         }
     }
 
-    /// The codes of transient errors, whose cause lies in the cluster and not in the request. The request may succeed if it is
-    /// retried or sent to another member.
+    /// The codes of transient errors, whose cause lies in the cluster and not in the request. The request may
+    /// succeed if it is retried or sent to another member.
     pub const TRANSIENT_CODES: [&str; 12] = [
         "not_leader",
         "no_quorum",

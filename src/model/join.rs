@@ -1,5 +1,6 @@
-//! Types for admitting nodes to the cluster: join tickets, the requests that issue and redeem them, and the records of admitted
-//! nodes. An incarnation, in these types, is the random number that identifies a node's data directory.
+//! Types for admitting nodes to the cluster: join tickets, the requests that issue and redeem them, and the
+//! records of admitted nodes. An incarnation, in these types, is the random number that identifies a node's
+//! data directory.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,8 +19,8 @@ use super::{
 pub struct SecretHash(pub [u8; 32]);
 
 impl SecretHash {
-    /// Converts a bytes field of a request into a hash. The request must have been built by the leader, which always writes the
-    /// full hash.
+    /// Converts a bytes field of a request into a hash. The request must have been built by the leader, which
+    /// always writes the full hash.
     ///
     /// # Panics
     ///
@@ -46,8 +47,8 @@ impl TicketId {
         Self(*hash.0.first_chunk().expect("a hash has 32 bytes"))
     }
 
-    /// Converts a bytes field of a request into a ticket ID. The request must have been built by the leader, which always writes
-    /// the full ID.
+    /// Converts a bytes field of a request into a ticket ID. The request must have been built by the leader,
+    /// which always writes the full ID.
     ///
     /// # Panics
     ///
@@ -120,7 +121,8 @@ pub struct OutstandingTicket {
 pub struct Joiner {
     /// The joining node's public key, with which its connection was authenticated.
     pub public_key: PublicKey,
-    /// The random number that identifies the joining node's data directory. It is generated when the directory is created.
+    /// The random number that identifies the joining node's data directory. It is generated when the
+    /// directory is created.
     pub incarnation: u64,
     /// Whether the joining node should be promoted to a voter once it has caught up.
     pub wants_vote: bool,
@@ -129,8 +131,8 @@ pub struct Joiner {
 }
 
 impl Admission {
-    /// Builds the request that issues a join ticket, whose secret has the hash `hash`. The ticket admits `uses` nodes until
-    /// `expires_at_ms`, in milliseconds of the Unix epoch.
+    /// Builds the request that issues a join ticket, whose secret has the hash `hash`. The ticket admits
+    /// `uses` nodes until `expires_at_ms`, in milliseconds of the Unix epoch.
     pub fn issue(hash: &SecretHash, expires_at_ms: u64, uses: u32) -> Self {
         let secret_hash = Bytes::copy_from_slice(&hash.0);
         Self { op: Some(admission::Op::IssueTicket(TicketIssue { secret_hash, expires_at_ms, uses })) }
@@ -141,9 +143,9 @@ impl Admission {
         Self { op: Some(admission::Op::RedeemTicket(Self::redemption(hash, joiner))) }
     }
 
-    /// Builds the request that consumes one use of a join ticket, and assigns `joiner` the given node ID. That ID must never
-    /// have been used. If another node has taken it by the time the request is applied, the joiner instead gets the ID after the
-    /// highest one so far.
+    /// Builds the request that consumes one use of a join ticket, and assigns `joiner` the given node ID.
+    /// That ID must never have been used. If another node has taken it by the time the request is applied,
+    /// the joiner instead gets the ID after the highest one so far.
     pub fn redeem_listed(hash: &SecretHash, joiner: &Joiner, NodeId(node_id): NodeId) -> Self {
         let redemption = Some(Self::redemption(hash, joiner));
         Self { op: Some(admission::Op::RedeemListed(ListedRedemption { redemption, node_id })) }
@@ -161,20 +163,21 @@ impl Admission {
         Self { op: Some(admission::Op::RevokeTicket(TicketRevocation { id: Bytes::copy_from_slice(&id.0) })) }
     }
 
-    /// Builds the request that records each member's incarnation (its data directory's random ID), and the cluster version that
-    /// its build supports.
+    /// Builds the request that records each member's incarnation (its data directory's random ID), and the
+    /// cluster version that its build supports.
     pub fn record(members: Vec<MemberRecord>) -> Self {
         Self { op: Some(admission::Op::RecordMembers(MemberRecords { members })) }
     }
 
-    /// Builds the request that raises the cluster version. The version is not raised if a member does not support the new one.
+    /// Builds the request that raises the cluster version. The version is not raised if a member does not
+    /// support the new one.
     pub fn raise_version(ClusterVersion(version): ClusterVersion) -> Self {
         Self { op: Some(admission::Op::RaiseVersion(VersionRaise { version })) }
     }
 
-    /// Builds the request that records that the member `node_id` is to be removed, or replaced by `successor`. The successor
-    /// need not be a member yet. The request overwrites any earlier such record for the member. It has no effect if `node_id` is
-    /// not a member.
+    /// Builds the request that records that the member `node_id` is to be removed, or replaced by
+    /// `successor`. The successor need not be a member yet. The request overwrites any earlier such record
+    /// for the member. It has no effect if `node_id` is not a member.
     pub fn depart(node_id: NodeId, successor: Option<NodeId>) -> Self {
         let change =
             DepartureChange { node_id: node_id.0, successor: successor.map(|id| id.0), stays: false };
@@ -280,7 +283,8 @@ impl JoinRefusal {
 pub struct Admitted {
     /// The admitted node's public key.
     pub public_key: PublicKey,
-    /// The random number that identifies the admitted node's data directory, in which its Raft vote is stored.
+    /// The random number that identifies the admitted node's data directory, in which its Raft vote is
+    /// stored.
     pub incarnation: u64,
     /// How many times the node had started on its data directory when it reported the version in `supports`.
     pub starts: u64,
@@ -301,9 +305,10 @@ pub struct Admitted {
 pub struct JoinCall {
     /// The hash of the secret in the node's join ticket.
     pub hash: SecretHash,
-    /// The joining node's public key, its data directory's ID, whether it wants to vote, and the cluster version that it supports.
+    /// The joining node's public key, its data directory's ID, whether it wants to vote, and the cluster
+    /// version that it supports.
     pub joiner: Joiner,
-    /// The joining node's addresses, or `None` while the node cannot be reached yet. If they are present, the leader adds the
-    /// node to the membership.
+    /// The joining node's addresses, or `None` while the node cannot be reached yet. If they are present, the
+    /// leader adds the node to the membership.
     pub info: Option<NodeInfo>,
 }

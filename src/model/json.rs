@@ -1,10 +1,11 @@
 //! The JSON bodies of the HTTP API. The server and the client library both use these types.
 //!
-//! A type whose name ends in `Form` mirrors the JSON, and converts to or from the types of [`crate`]. Keys and values are JSON
-//! strings, in UTF-8 or in base64. A request's `encoding` field applies to all keys and values in the request and in its reply.
+//! A type whose name ends in `Form` mirrors the JSON, and converts to or from the types of [`crate`]. Keys
+//! and values are JSON strings, in UTF-8 or in base64. A request's `encoding` field applies to all keys and
+//! values in the request and in its reply.
 //!
-//! Unknown fields in a request are refused, so that a misspelt option is an error and does not silently get its default. Unknown
-//! fields in a reply are ignored, so that an older client understands a newer node.
+//! Unknown fields in a request are refused, so that a misspelt option is an error and does not silently get
+//! its default. Unknown fields in a reply are ignored, so that an older client understands a newer node.
 
 mod access;
 mod cluster;
@@ -138,8 +139,8 @@ impl FormError {
         Self::Field { field: field.to_string(), problem }
     }
 
-    /// Checks that the JSON object `form` has exactly one of `fields`. Each entry is a field's name and whether it is present.
-    /// `allowed` lists the alternatives for the error message.
+    /// Checks that the JSON object `form` has exactly one of `fields`. Each entry is a field's name and
+    /// whether it is present. `allowed` lists the alternatives for the error message.
     fn exactly_one(
         form: impl Display,
         allowed: &'static str,

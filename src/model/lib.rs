@@ -1,7 +1,8 @@
-//! The data model: the types that Aspen stores, sends and returns. It has no logic beyond parsing and validation.
+//! The data model: the types that Aspen stores, sends and returns. It has no logic beyond parsing and
+//! validation.
 //!
-//! Client requests and their replies are not converted between layers: the same protobuf types (`messages.rs`) are used from the
-//! API down to the disk.
+//! Client requests and their replies are not converted between layers: the same protobuf types
+//! (`messages.rs`) are used from the API down to the disk.
 
 mod activity;
 mod agent;

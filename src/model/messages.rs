@@ -1,8 +1,10 @@
-//! The protobuf messages that clients send, that members forward, and that the log stores. They are defined in `proto/`.
+//! The protobuf messages that clients send, that members forward, and that the log stores. They are defined
+//! in `proto/`.
 //!
-//! The package `aspen` has the header of a write and Aspen's own requests. `health` is gRPC's health check. All other packages
-//! are the parts of etcd's API that Aspen serves, with the names, field numbers and types that etcd v3 clients use. After a
-//! change in `proto/`, regenerate the code with `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages`.
+//! The package `aspen` has the header of a write and Aspen's own requests. `health` is gRPC's health check.
+//! All other packages are the parts of etcd's API that Aspen serves, with the names, field numbers and types
+//! that etcd v3 clients use. After a change in `proto/`, regenerate the code with
+//! `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages`.
 
 #[rustfmt::skip]
 #[allow(clippy::doc_markdown)]

@@ -8,14 +8,15 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A node's ID within its cluster, 1 or more. An ID is permanently tied to one data directory, so a node that has lost its disk
-/// rejoins with a new ID.
+/// A node's ID within its cluster, 1 or more. An ID is permanently tied to one data directory, so a node that
+/// has lost its disk rejoins with a new ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// Formats the ID for messages to people, followed by the member's name if it has one, as in `3 (berlin)`.
+    /// Formats the ID for messages to people, followed by the member's name if it has one, as in
+    /// `3 (berlin)`.
     pub fn named(self, name: Option<&str>) -> String {
         name.filter(|name| !name.is_empty())
             .map_or_else(|| self.to_string(), |name| format!("{self} ({name})"))
@@ -63,8 +64,8 @@ impl PublicKey {
 }
 
 impl PublicKey {
-    /// Converts a bytes field of a request in the Raft log to a public key. Use it only for requests that the leader created,
-    /// because only those are sure to hold a complete key.
+    /// Converts a bytes field of a request in the Raft log to a public key. Use it only for requests that the
+    /// leader created, because only those are sure to hold a complete key.
     ///
     /// # Panics
     ///
@@ -142,9 +143,10 @@ pub struct NodeInfo {
 #[serde(transparent)]
 pub struct ClusterId(pub Uuid);
 
-/// A mask for the middle bits of a cluster ID, which stay the same when `aspen-node recover` gives the cluster a new ID. These
-/// bits are used to check that a backup belongs to the cluster, so the mask must stay stable. Of the 64 bits, 58 are random. A
-/// recovery replaces the start and the end of the ID, because people compare IDs by those parts.
+/// A mask for the middle bits of a cluster ID, which stay the same when `aspen-node recover` gives the
+/// cluster a new ID. These bits are used to check that a backup belongs to the cluster, so the mask must stay
+/// stable. Of the 64 bits, 58 are random. A recovery replaces the start and the end of the ID, because people
+/// compare IDs by those parts.
 const ANCESTRY_BITS: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
 
 impl ClusterId {
@@ -153,16 +155,16 @@ impl ClusterId {
         Self(Uuid::new_v4())
     }
 
-    /// Generates the new ID that this cluster gets from `aspen-node recover`. The middle bits are kept, and the others are
-    /// chosen at random.
+    /// Generates the new ID that this cluster gets from `aspen-node recover`. The middle bits are kept, and
+    /// the others are chosen at random.
     #[must_use]
     pub fn successor(self) -> Self {
         let (kept, new) = (self.0.as_u128() & ANCESTRY_BITS, Uuid::new_v4().as_u128() & !ANCESTRY_BITS);
         Self(Uuid::from_u128(kept | new))
     }
 
-    /// Whether the two IDs belong to the same cluster, ignoring recoveries. This is true if they are equal, or derive from a
-    /// common ID through [`Self::successor`].
+    /// Whether the two IDs belong to the same cluster, ignoring recoveries. This is true if they are equal,
+    /// or derive from a common ID through [`Self::successor`].
     pub fn is_related_to(self, other: Self) -> bool {
         self.0.as_u128() & ANCESTRY_BITS == other.0.as_u128() & ANCESTRY_BITS
     }

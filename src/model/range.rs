@@ -14,9 +14,9 @@ use crate::error::bad;
 /// The value of `range_end` that means that the range has no upper limit.
 const LAST: &[u8] = b"\0";
 
-/// A single key or a range of keys, in the representation that etcd's messages use. An empty `range_end` selects only `key`. Any
-/// other `range_end` selects the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper
-/// limit.
+/// A single key or a range of keys, in the representation that etcd's messages use. An empty `range_end`
+/// selects only `key`. Any other `range_end` selects the keys from `key` up to but excluding `range_end`. A
+/// `range_end` of one zero byte means no upper limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     pub key: Bytes,
@@ -47,8 +47,9 @@ impl KeyRange {
         let start = Some(start.into()).filter(|start| !start.is_empty()).unwrap_or_else(|| last.clone());
         match end {
             None => Self { key: start, range_end: last },
-            // An `end` that is empty or a single zero byte makes the range empty, because no key sorts before it. But as a
-            // `range_end`, these two values mean "a single key" and "no upper limit". So return a different empty range.
+            // An `end` that is empty or a single zero byte makes the range empty, because no key sorts before
+            // it. But as a `range_end`, these two values mean "a single key" and "no upper limit". So return
+            // a different empty range.
             Some(end) if end.is_empty() || end == last => {
                 Self { key: Bytes::from_static(b"\x01"), range_end: Bytes::from_static(b"\x01") }
             }
@@ -61,8 +62,8 @@ impl KeyRange {
         self.range_end.is_empty()
     }
 
-    /// Whether the range is empty, because its end is not after its start. Do not pass the bounds of such a range to an ordered
-    /// map, which may panic.
+    /// Whether the range is empty, because its end is not after its start. Do not pass the bounds of such a
+    /// range to an ordered map, which may panic.
     pub fn is_empty(&self) -> bool {
         !self.is_key() && self.range_end != LAST && self.range_end <= self.key
     }
@@ -85,8 +86,8 @@ impl KeyRange {
         }
     }
 
-    /// Checks that `key` is not empty and has at most `KEY_MAX_BYTES`. `range_end` may be one byte longer than that. This is
-    /// used for the range of a permission, for example.
+    /// Checks that `key` is not empty and has at most `KEY_MAX_BYTES`. `range_end` may be one byte longer
+    /// than that. This is used for the range of a permission, for example.
     ///
     /// # Errors
     ///
@@ -94,8 +95,8 @@ impl KeyRange {
     pub fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
         validate_length(&self.key, limits::KEY_MAX_BYTES)?;
-        // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key may end at that
-        // key plus a zero byte.
+        // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key
+        // may end at that key plus a zero byte.
         validate_length(&self.range_end, limits::KEY_MAX_BYTES + 1)
     }
 }
@@ -113,8 +114,8 @@ fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// Checks the limits on a key that do not depend on a cluster's settings: the key must have at least one byte, and must fit into
-/// the largest request that any setting allows.
+/// Checks the limits on a key that do not depend on a cluster's settings: the key must have at least one
+/// byte, and must fit into the largest request that any setting allows.
 pub(super) fn validate_key(key: &[u8]) -> Result<(), KvError> {
     if key.is_empty() {
         return Err(KvError::EmptyKey);
@@ -189,8 +190,8 @@ impl RangeRequest {
 /// How old the answer to a stale read may be. A stale read does not contact the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staleness {
-    /// The answer's maximum staleness in milliseconds: it includes every write that was acknowledged more than this long ago.
-    /// Absent if the node does not know.
+    /// The answer's maximum staleness in milliseconds: it includes every write that was acknowledged more
+    /// than this long ago. Absent if the node does not know.
     pub age_ms: Option<u64>,
 }
 

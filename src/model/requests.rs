@@ -18,8 +18,8 @@ use super::{
 use crate::error::bad;
 
 impl Session {
-    /// Creates a session with a random ID and the sequence number 1, for the session's first write. `since` is a revision that
-    /// the client has already seen.
+    /// Creates a session with a random ID and the sequence number 1, for the session's first write. `since`
+    /// is a revision that the client has already seen.
     pub fn new(since: Revision) -> Self {
         Self::of(Uuid::new_v4(), 1, since)
     }
@@ -85,8 +85,8 @@ impl Request {
         }
     }
 
-    /// Whether the request may delete many keys, even if the request itself is small. That is true of a range delete, also
-    /// inside a transaction, and of a lease revocation.
+    /// Whether the request may delete many keys, even if the request itself is small. That is true of a range
+    /// delete, also inside a transaction, and of a lease revocation.
     pub fn may_delete_many(&self) -> bool {
         match &self.op {
             Some(Op::DeleteRange(delete)) => !delete.range_end.is_empty(),
@@ -98,8 +98,9 @@ impl Request {
         }
     }
 
-    /// Whether the request has an operation and, if that is a transaction, this build recognizes all of its comparison and sort
-    /// options. The check is needed because protobuf decoding treats an unknown enum value as the enum's first variant.
+    /// Whether the request has an operation and, if that is a transaction, this build recognizes all of its
+    /// comparison and sort options. The check is needed because protobuf decoding treats an unknown enum
+    /// value as the enum's first variant.
     pub fn is_known(&self) -> bool {
         match &self.op {
             None => false,
@@ -108,7 +109,8 @@ impl Request {
         }
     }
 
-    /// Whether the request is safe to retry without a session, even if the first attempt may already have been applied.
+    /// Whether the request is safe to retry without a session, even if the first attempt may already have
+    /// been applied.
     pub fn is_idempotent(&self) -> bool {
         match &self.op {
             Some(Op::Restore(step)) => step.is_idempotent(),
@@ -117,9 +119,9 @@ impl Request {
         }
     }
 
-    /// Checks etcd's rule that a transaction must not put a key twice, or both put and delete the same key. A nested transaction
-    /// may still delete a key that an earlier nested transaction puts. For Aspen's own API, this rule applies only in cluster
-    /// version 1.
+    /// Checks etcd's rule that a transaction must not put a key twice, or both put and delete the same key. A
+    /// nested transaction may still delete a key that an earlier nested transaction puts. For Aspen's own
+    /// API, this rule applies only in cluster version 1.
     ///
     /// # Errors
     ///
@@ -129,12 +131,13 @@ impl Request {
         [&txn.success, &txn.failure].into_iter().try_for_each(|list| Written::by(list).map(drop))
     }
 
-    /// Checks the rules and limits that do not depend on configuration. A node also checks the request against its configured
-    /// limits, with [`Self::ensure_within`].
+    /// Checks the rules and limits that do not depend on configuration. A node also checks the request
+    /// against its configured limits, with [`Self::ensure_within`].
     ///
     /// # Errors
     ///
-    /// If the request is malformed, exceeds one of the fixed [`limits`], or is an admission request, which clients may not send.
+    /// If the request is malformed, exceeds one of the fixed [`limits`], or is an admission request, which
+    /// clients may not send.
     pub fn validate(&self) -> Result<(), KvError> {
         self.ensure_within(&limits::RequestLimits::CEILING)?;
         if let Some(session) = &self.session {
@@ -154,8 +157,8 @@ impl Request {
             Some(Op::LeaseGrant(grant)) => grant.validate(),
             Some(Op::Restore(step)) => step.validate(),
             Some(Op::Auth(change)) => change.validate(),
-            // Only the leader may create admission requests, which control who may join the cluster. A client that could send
-            // one could let any node join.
+            // Only the leader may create admission requests, which control who may join the cluster. A client
+            // that could send one could let any node join.
             Some(Op::Admission(_)) => Err(KvError::NotForClients),
         }
     }
@@ -185,8 +188,8 @@ impl LeaseGrantRequest {
         if self.ttl > max_s {
             return Err(KvError::LeaseTooLong { ttl_s: self.ttl, max_s });
         }
-        // A grant needs an ID by this point, so that every replica creates the same lease. If the client gave none, the member
-        // that accepted the request must already have chosen one.
+        // A grant needs an ID by this point, so that every replica creates the same lease. If the client gave
+        // none, the member that accepted the request must already have chosen one.
         if self.id == 0 { Err(bad("the lease has no ID".to_owned())) } else { Ok(()) }
     }
 }
@@ -210,8 +213,8 @@ impl DeleteRangeRequest {
 }
 
 impl Compare {
-    /// Creates a transaction condition that compares a property of `key` with `operand`, using the operator `result`. The
-    /// variant of `operand` selects the property, such as the value or the version.
+    /// Creates a transaction condition that compares a property of `key` with `operand`, using the operator
+    /// `result`. The variant of `operand` selects the property, such as the value or the version.
     pub fn new(key: impl Into<Bytes>, result: CompareResult, operand: TargetUnion) -> Self {
         let target = match operand {
             TargetUnion::Version(_) => CompareTarget::Version,
@@ -248,19 +251,21 @@ impl TxnRequest {
         self.any(&|op| matches!(op, OneOf::RequestPut(_)))
     }
 
-    /// Whether the transaction is read-only: both branches contain only range reads, including in nested transactions.
+    /// Whether the transaction is read-only: both branches contain only range reads, including in nested
+    /// transactions.
     pub fn only_reads(&self) -> bool {
         !self.any(&|op| !matches!(op, OneOf::RequestRange(_)))
     }
 
-    /// Whether a node may answer this transaction from its local state. This requires at least one operation, and every
-    /// operation must be a range read with etcd's `serializable` flag.
+    /// Whether a node may answer this transaction from its local state. This requires at least one operation,
+    /// and every operation must be a range read with etcd's `serializable` flag.
     pub fn is_serializable(&self) -> bool {
         let is_serializable = |op: &OneOf| matches!(op, OneOf::RequestRange(range) if range.serializable);
         self.any(&is_serializable) && !self.any(&|op| !is_serializable(op))
     }
 
-    /// Whether `meets` returns true for any range read, put or delete in either branch, including nested transactions.
+    /// Whether `meets` returns true for any range read, put or delete in either branch, including nested
+    /// transactions.
     fn any(&self, meets: &dyn Fn(&OneOf) -> bool) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match &op.request {
             Some(OneOf::RequestTxn(txn)) => txn.any(meets),
@@ -279,8 +284,8 @@ impl TxnRequest {
         self.compare.iter().all(Compare::is_known) && self.success.iter().chain(&self.failure).all(is_known)
     }
 
-    /// Whether the transaction's reply may contain keys, because it has a range read, or a put or delete that asks for previous
-    /// values.
+    /// Whether the transaction's reply may contain keys, because it has a range read, or a put or delete that
+    /// asks for previous values.
     fn reads(&self) -> bool {
         self.any(&|op| match op {
             OneOf::RequestPut(put) => put.prev_kv,
@@ -387,7 +392,8 @@ impl From<Reply> for WriteReply {
 }
 
 impl Reply {
-    /// Returns the result of each operation that a transaction ran. The slice is empty if the request was not a transaction.
+    /// Returns the result of each operation that a transaction ran. The slice is empty if the request was not
+    /// a transaction.
     pub fn responses(&self) -> &[ResponseOp] {
         match &self.outcome {
             Some(Outcome::Txn(txn)) => &txn.responses,

@@ -1,4 +1,5 @@
-//! The steps of a restore, each of which is a request in the Raft log, and the metadata that describes a backup.
+//! The steps of a restore, each of which is a request in the Raft log, and the metadata that describes a
+//! backup.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,21 +19,22 @@ impl RestoreStep {
         Self { id: Bytes::copy_from_slice(id.0.as_bytes()), step: Some(step) }
     }
 
-    /// Creates the step that begins to restore a backup taken at `revision`. Later steps stage the backup's data, which takes
-    /// effect only when the restore is committed. This step discards any data that an earlier restore has staged.
+    /// Creates the step that begins to restore a backup taken at `revision`. Later steps stage the backup's
+    /// data, which takes effect only when the restore is committed. This step discards any data that an
+    /// earlier restore has staged.
     pub fn begin(id: RestoreId, revision: Revision, replace: bool) -> Self {
         Self::of(id, Step::Begin(RestoreBegin { revision: revision.into(), replace }))
     }
 
-    /// Creates the step that stages one part of a backup's catalog, as split by [`BackupCatalog::parts`]. The catalog holds the
-    /// backup's leases, users, roles and clients.
+    /// Creates the step that stages one part of a backup's catalog, as split by [`BackupCatalog::parts`]. The
+    /// catalog holds the backup's leases, users, roles and clients.
     pub fn catalog(id: RestoreId, part: BackupCatalog) -> Self {
         Self::of(id, Step::Catalog(RestoreCatalog { part: Some(part), token_key: Bytes::new() }))
     }
 
-    /// Creates a step that keeps an import from another store up to date. The step applies `events`, which are changes that the
-    /// source store made after its keys were copied. The restore `id` must already have committed those keys with their original
-    /// revisions.
+    /// Creates a step that keeps an import from another store up to date. The step applies `events`, which
+    /// are changes that the source store made after its keys were copied. The restore `id` must already have
+    /// committed those keys with their original revisions.
     pub fn mirror(id: RestoreId, number: u64, events: Vec<Event>) -> Self {
         Self::of(id, Step::Mirror(RestoreMirror { number, events }))
     }
@@ -47,29 +49,29 @@ impl RestoreStep {
         Self::of(id, Step::Commit(totals))
     }
 
-    /// Creates the step that aborts the restore `id` and discards its staged data. If `id` is `None`, the step aborts whichever
-    /// restore is in progress.
+    /// Creates the step that aborts the restore `id` and discards its staged data. If `id` is `None`, the
+    /// step aborts whichever restore is in progress.
     pub fn abort(id: Option<RestoreId>) -> Self {
         let id = id.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(id.0.as_bytes()));
         Self { id, step: Some(Step::Abort(RestoreAbort {})) }
     }
 
-    /// Creates the step that raises the store's revision and marks all earlier revisions as compacted, without changing any key.
-    /// A restore raises the revision in the same way. Use this step after a store has lost its newest writes, so that new writes
-    /// do not reuse the lost revision numbers.
+    /// Creates the step that raises the store's revision and marks all earlier revisions as compacted,
+    /// without changing any key. A restore raises the revision in the same way. Use this step after a store
+    /// has lost its newest writes, so that new writes do not reuse the lost revision numbers.
     pub fn raise_revision(id: RestoreId) -> Self {
         Self::of(id, Step::RaiseRevision(RevisionRaise {}))
     }
 
-    /// Returns the ID of the restore that this step belongs to. Returns `None` for an abort that targets whichever restore is in
-    /// progress.
+    /// Returns the ID of the restore that this step belongs to. Returns `None` for an abort that targets
+    /// whichever restore is in progress.
     pub fn restore_id(&self) -> Option<RestoreId> {
         Uuid::from_slice(&self.id).ok().map(RestoreId)
     }
 
-    /// Whether the step is safe to retry if its outcome is unknown. Only two steps are unsafe: a `Begin`, and an `Abort` that
-    /// names no restore. If another restore has begun meanwhile, retrying either of them would discard that restore's staged
-    /// data.
+    /// Whether the step is safe to retry if its outcome is unknown. Only two steps are unsafe: a `Begin`, and
+    /// an `Abort` that names no restore. If another restore has begun meanwhile, retrying either of them
+    /// would discard that restore's staged data.
     pub fn is_idempotent(&self) -> bool {
         self.restore_id().is_some() && !matches!(self.step, Some(Step::Begin(_)))
     }
@@ -104,8 +106,8 @@ impl RestoreStep {
     }
 }
 
-/// Checks that an imported change is plausible: it has a key and a known type, and its size, revisions and version are within
-/// valid limits.
+/// Checks that an imported change is plausible: it has a key and a known type, and its size, revisions and
+/// version are within valid limits.
 fn check_event(event: &Event) -> Result<(), String> {
     let (Ok(kind), Some(kv)) = (EventType::try_from(event.r#type), &event.kv) else {
         return Err("an event has no key, or an unknown type".to_owned());

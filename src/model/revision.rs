@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The cluster-wide counter of writes. An empty store is at revision 1, and each request that changes any keys adds one. 0 means
-/// no revision. Protobuf messages carry it as a signed number, as etcd's do.
+/// The cluster-wide counter of writes. An empty store is at revision 1, and each request that changes any
+/// keys adds one. 0 means no revision. Protobuf messages carry it as a signed number, as etcd's do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -17,8 +17,8 @@ impl Revision {
     }
 }
 
-/// Converts a number, such as a revision, to the `i64` that protobuf messages use. Larger numbers are clamped to `i64::MAX`,
-/// which is still beyond any value that a store reaches.
+/// Converts a number, such as a revision, to the `i64` that protobuf messages use. Larger numbers are clamped
+/// to `i64::MAX`, which is still beyond any value that a store reaches.
 pub fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -15,8 +15,8 @@ struct Sizes {
     value_max_bytes: usize,
     /// The most comparisons in a transaction, and the most operations in each branch of a transaction.
     branch_ops_max_count: usize,
-    /// The remaining budget of comparisons and operations for the whole transaction, including nested ones. It starts at
-    /// `ops_max_count` and counts down during a check.
+    /// The remaining budget of comparisons and operations for the whole transaction, including nested ones.
+    /// It starts at `ops_max_count` and counts down during a check.
     ops_left: usize,
     ops_max_count: usize,
 }
@@ -25,10 +25,12 @@ impl Request {
     /// Checks a client's request against the limits of the node that accepts it.
     ///
     /// # Errors
-    /// [`KvError::KeyTooLarge`], [`KvError::ValueTooLarge`], [`KvError::TooManyOps`] and [`KvError::RequestTooLarge`].
+    /// [`KvError::KeyTooLarge`], [`KvError::ValueTooLarge`], [`KvError::TooManyOps`] and
+    /// [`KvError::RequestTooLarge`].
     pub fn ensure_within(&self, limits: &RequestLimits) -> Result<(), KvError> {
         let max_bytes = match &self.op {
-            // Restore steps are exempt: a backup must be restorable even if it comes from a cluster with higher limits.
+            // Restore steps are exempt: a backup must be restorable even if it comes from a cluster with
+            // higher limits.
             Some(Op::Restore(_)) => return Ok(()),
             // As in etcd, the configured limit applies only to requests that are written to the log.
             Some(Op::Txn(txn)) if txn.only_reads() => limits::REQUEST_CEILING_BYTES,
@@ -42,7 +44,8 @@ impl Request {
         ensure_length(self.op.as_ref().map_or(0, Op::encoded_len), max_bytes)
     }
 
-    /// Checks a request against the fixed limits of cluster version 1, which are also those of the backend Hiqlite.
+    /// Checks a request against the fixed limits of cluster version 1, which are also those of the backend
+    /// Hiqlite.
     ///
     /// # Errors
     /// Those of [`Self::ensure_within`].
@@ -113,8 +116,8 @@ impl Sizes {
     }
 
     fn range(&self, key: &[u8], range_end: &[u8]) -> Result<(), KvError> {
-        // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key may end at that
-        // key plus a zero byte.
+        // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key
+        // may end at that key plus a zero byte.
         for (bytes, max_bytes) in [(key.len(), self.key_max_bytes), (range_end.len(), self.key_max_bytes + 1)]
         {
             if bytes > max_bytes {

@@ -1,5 +1,6 @@
-//! Types for the downgrade window. After the members' binaries are upgraded, the cluster keeps its old cluster version for a
-//! while, so that the previous release can still be reinstalled. That period is the downgrade window.
+//! Types for the downgrade window. After the members' binaries are upgraded, the cluster keeps its old
+//! cluster version for a while, so that the previous release can still be reinstalled. That period is the
+//! downgrade window.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterVersion, NodeId};
 
-/// An upgrade of the cluster version that has not happened yet: at least one member supports a newer version than the cluster's.
+/// An upgrade of the cluster version that has not happened yet: at least one member supports a newer version
+/// than the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingUpgrade {
     /// The newer cluster version.
     pub version: ClusterVersion,
-    /// The earliest time at which a downgrade stops being possible, in milliseconds since 1970. It is absent while the upgrade
-    /// is blocked indefinitely, because a member has set `cluster_version_max` or still runs an older build.
+    /// The earliest time at which a downgrade stops being possible, in milliseconds since 1970. It is absent
+    /// while the upgrade is blocked indefinitely, because a member has set `cluster_version_max` or still
+    /// runs an older build.
     pub rollback_until_ms: Option<u64>,
     /// Why the cluster version cannot be raised yet: one message for each member that blocks it.
     pub held_by: Vec<String>,
@@ -25,27 +28,29 @@ pub struct PendingUpgrade {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackTerms {
-    /// The node's setting `rollback_window_s`: for how many seconds a downgrade stays possible after an upgrade.
+    /// The node's setting `rollback_window_s`: for how many seconds a downgrade stays possible after an
+    /// upgrade.
     pub window_s: u64,
     /// The node's setting `cluster_version_max`: the highest cluster version that the node allows.
     pub version_max: Option<ClusterVersion>,
     /// How many times the node has started, including the current start.
     pub starts: u64,
-    /// This node's measure of how much of the downgrade window has passed. The window is the time after an upgrade during which
-    /// a downgrade stays possible.
+    /// This node's measure of how much of the downgrade window has passed. The window is the time after an
+    /// upgrade during which a downgrade stays possible.
     pub timer: WindowTimer,
 }
 
-/// Measures how long all members have supported a new cluster version, which determines when the cluster may switch to that
-/// version. The timer is persisted, so its format must stay stable.
+/// Measures how long all members have supported a new cluster version, which determines when the cluster may
+/// switch to that version. The timer is persisted, so its format must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WindowTimer {
     /// The cluster version that the timer is for.
     pub version: ClusterVersion,
-    /// Each node's most recent start on a build that does not support `version`. An entry holds the node's ID and the number of
-    /// that start, counted over all of the node's starts. Sorted by node ID.
+    /// Each node's most recent start on a build that does not support `version`. An entry holds the node's ID
+    /// and the number of that start, counted over all of the node's starts. Sorted by node ID.
     pub old_starts: Vec<(NodeId, u64)>,
-    /// The milliseconds that the timer has counted. The count restarts whenever `old_starts` records another start on an older build.
+    /// The milliseconds that the timer has counted. The count restarts whenever `old_starts` records another
+    /// start on an older build.
     pub elapsed_ms: u64,
 }
 
@@ -57,8 +62,8 @@ impl WindowTimer {
 
     /// Merges two timers for the same cluster version. If their versions differ, returns `self` unchanged.
     ///
-    /// The result has each node's latest start on an older build, and the longer of the two elapsed times. Such a start resets
-    /// the time, so a timer that lacks one of these starts counts as zero.
+    /// The result has each node's latest start on an older build, and the longer of the two elapsed times.
+    /// Such a start resets the time, so a timer that lacks one of these starts counts as zero.
     #[must_use]
     pub fn merge(self, other: &Self) -> Self {
         if other.version != self.version {

@@ -1,13 +1,15 @@
 //! The cluster version, which determines which requests may be in the log.
 //!
-//! A member must never get a logged request that its build does not fully understand. If it skipped an unknown field, it would
-//! apply the request differently from the other members. If it refused the request, it would have to stop. So a request is
-//! logged only once every member's build supports it. The cluster version is part of the replicated state. The leader raises it
-//! when all members support the next version, and it is never lowered.
+//! A member must never get a logged request that its build does not fully understand. If it skipped an
+//! unknown field, it would apply the request differently from the other members. If it refused the request,
+//! it would have to stop. So a request is logged only once every member's build supports it. The cluster
+//! version is part of the replicated state. The leader raises it when all members support the next version,
+//! and it is never lowered.
 //!
-//! [`Request::needs`] returns the minimum cluster version for the request types that have been released. Do not add fields to
-//! those types. Put a new kind of request, or a new field, into the log entry's trailer: the extra fields that follow the
-//! request. Then declare the cluster version that it needs in `LoggedRequest::needs` (`store/mvcc/logged.rs`).
+//! [`Request::needs`] returns the minimum cluster version for the request types that have been released. Do
+//! not add fields to those types. Put a new kind of request, or a new field, into the log entry's trailer:
+//! the extra fields that follow the request. Then declare the cluster version that it needs in
+//! `LoggedRequest::needs` (`store/mvcc/logged.rs`).
 
 use std::fmt;
 
@@ -33,8 +35,8 @@ use super::{
     TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
 };
 
-/// A cluster version, which determines the requests and features that a cluster may use. It is independent of on-disk formats.
-/// It is not a release number either: many builds support the same cluster versions.
+/// A cluster version, which determines the requests and features that a cluster may use. It is independent of
+/// on-disk formats. It is not a release number either: many builds support the same cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterVersion(pub u32);
@@ -43,30 +45,31 @@ impl ClusterVersion {
     /// The version of a new cluster, which every build supports.
     pub const FIRST: Self = Self(1);
 
-    /// From this version on, the cluster accepts every request that etcd accepts, including long keys, large deletes, and writes
-    /// with large replies. Aspen's own API also changes in two ways. A transaction may write a key twice, and a range read that
-    /// exceeds the reply's size limit is truncated instead of refused.
+    /// From this version on, the cluster accepts every request that etcd accepts, including long keys, large
+    /// deletes, and writes with large replies. Aspen's own API also changes in two ways. A transaction may
+    /// write a key twice, and a range read that exceeds the reply's size limit is truncated instead of
+    /// refused.
     pub const SECOND: Self = Self(2);
 
-    /// From this version on, a restore also restores users, roles, clients, and leases that have no keys. It can also keep the
-    /// revision numbers of the store that the data came from.
+    /// From this version on, a restore also restores users, roles, clients, and leases that have no keys. It
+    /// can also keep the revision numbers of the store that the data came from.
     pub const THIRD: Self = Self(3);
 
-    /// From this version on, the replicated state records which members are about to leave, and which machine each member runs
-    /// on. A new leader can therefore finish a removal or replacement that its predecessor began. Revisions also have
-    /// timestamps, and values may be compressed.
+    /// From this version on, the replicated state records which members are about to leave, and which machine
+    /// each member runs on. A new leader can therefore finish a removal or replacement that its predecessor
+    /// began. Revisions also have timestamps, and values may be compressed.
     pub const FOURTH: Self = Self(4);
 
-    /// From this version on, the state holds a hash of its history. Members can then detect that their histories have diverged,
-    /// even if their entries have the same log IDs.
+    /// From this version on, the state holds a hash of its history. Members can then detect that their
+    /// histories have diverged, even if their entries have the same log IDs.
     pub const FIFTH: Self = Self(5);
 
     /// The newest version that this build supports. It also supports all earlier ones.
     pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FIFTH };
 }
 
-/// A cluster version for tests only. A build supports it if the feature `next-version` is on. The upgrade tests use such a build
-/// in place of a future release.
+/// A cluster version for tests only. A build supports it if the feature `next-version` is on. The upgrade
+/// tests use such a build in place of a future release.
 const NEXT: ClusterVersion = ClusterVersion(6);
 
 impl Default for ClusterVersion {

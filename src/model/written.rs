@@ -1,4 +1,5 @@
-//! Detects a transaction that puts the same key twice, or that both puts and deletes a key. etcd refuses such transactions.
+//! Detects a transaction that puts the same key twice, or that both puts and deletes a key. etcd refuses such
+//! transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,8 +13,8 @@ use super::{KeyRange, KvError, RequestOp, next_key};
 #[derive(Default)]
 pub(super) struct Written<'r> {
     puts: BTreeSet<&'r [u8]>,
-    /// The deleted ranges, as a map from each range's first key to its end. The ranges do not overlap. An end of `None` means no
-    /// upper limit.
+    /// The deleted ranges, as a map from each range's first key to its end. The ranges do not overlap. An end
+    /// of `None` means no upper limit.
     deletes: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -28,7 +29,8 @@ impl<'r> Written<'r> {
         for op in ops {
             let Some(OneOf::RequestTxn(txn)) = &op.request else { continue };
             let (success, failure) = (Self::by(&txn.success)?, Self::by(&txn.failure)?);
-            // Take the union of the two branches' puts. Only one branch runs, so a key that both branches put is not a duplicate.
+            // Take the union of the two branches' puts. Only one branch runs, so a key that both branches put
+            // is not a duplicate.
             for key in success.puts.union(&failure.puts) {
                 all.put(key)?;
             }

@@ -1,5 +1,5 @@
-//! The list of network interfaces that netwatch, iroh's network monitor, gets. It has all of the machine's interfaces, unless
-//! the process has chosen some with `show_only`.
+//! The list of network interfaces that netwatch, iroh's network monitor, gets. It has all of the machine's
+//! interfaces, unless the process has chosen some with `show_only`.
 
 use std::sync::OnceLock;
 
@@ -41,14 +41,14 @@ impl Interface {
     }
 }
 
-/// Makes [`get_interfaces`] return the result of `list`. The choice is global to the process, because netwatch passes no
-/// arguments that could carry it. Only the first call of this function has an effect.
+/// Makes [`get_interfaces`] return the result of `list`. The choice is global to the process, because
+/// netwatch passes no arguments that could carry it. Only the first call of this function has an effect.
 pub fn show_only(list: impl Fn() -> Vec<Interface> + Send + Sync + 'static) {
     SHOWN.get_or_init(|| Box::new(list));
 }
 
-/// Returns the interfaces that the process has chosen with `show_only`, or else all interfaces. netwatch calls this when it
-/// starts, and after each network change that it detects.
+/// Returns the interfaces that the process has chosen with `show_only`, or else all interfaces. netwatch
+/// calls this when it starts, and after each network change that it detects.
 pub fn get_interfaces() -> Vec<Interface> {
     if let Some(list) = SHOWN.get() {
         return list();
@@ -70,8 +70,8 @@ impl MacAddr {
 }
 
 pub mod ipv6_addr_flags {
-    /// The flags of an IPv6 address, which netwatch reads. They are always false, because the process has already chosen which
-    /// addresses to use.
+    /// The flags of an IPv6 address, which netwatch reads. They are always false, because the process has
+    /// already chosen which addresses to use.
     #[derive(Clone, Copy, Default)]
     pub struct Ipv6AddrFlags {
         pub deprecated: bool,

@@ -1,10 +1,11 @@
 //! Lists this machine's interfaces for `aspen-transport`, and for netwatch, which is iroh's network monitor.
 //!
-//! netwatch is built with this crate instead of `netdev` from crates.io (ADR 0060). So everything outside [`netlink`] has the
-//! names that netwatch expects from `netdev`.
+//! netwatch is built with this crate instead of `netdev` from crates.io (ADR 0060). So everything outside
+//! [`netlink`] has the names that netwatch expects from `netdev`.
 //!
 //! # Invariants
-//! This crate never reads routes. The original `netdev` lists all routes on the calling thread, which can take minutes.
+//! This crate never reads routes. The original `netdev` lists all routes on the calling thread, which can
+//! take minutes.
 
 pub mod interface;
 pub mod netlink;

@@ -14,7 +14,8 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use socket2::SockRef;
 
-/// The length of the headers of a netlink message that describes an interface. The interface's name follows them.
+/// The length of the headers of a netlink message that describes an interface. The interface's name follows
+/// them.
 const LINK_HEADERS_BYTES: usize = 32;
 
 /// A network interface.
@@ -22,7 +23,8 @@ const LINK_HEADERS_BYTES: usize = 32;
 pub struct Link {
     pub name: String,
     pub is_down: bool,
-    /// The kind of a virtual interface, such as a bridge. It is `None` for physical interfaces and for loopback.
+    /// The kind of a virtual interface, such as a bridge. It is `None` for physical interfaces and for
+    /// loopback.
     pub driver: Option<InfoKind>,
     /// If this interface is a port of a bridge or a bond, the interface index of that bridge or bond.
     pub controller: Option<u32>,
@@ -34,7 +36,8 @@ pub struct Link {
 /// The interfaces by their index.
 pub struct Listing {
     pub links: BTreeMap<u32, Link>,
-    /// False if interfaces or addresses changed while the kernel listed them. Even unchanged entries may then be missing.
+    /// False if interfaces or addresses changed while the kernel listed them. Even unchanged entries may then
+    /// be missing.
     pub is_complete: bool,
 }
 
@@ -42,18 +45,20 @@ pub struct Listing {
 pub struct Changes(Socket);
 
 impl Changes {
-    /// Subscribes to changes. `timeout` limits each later wait for a change. Fails if netlink sockets are not permitted.
+    /// Subscribes to changes. `timeout` limits each later wait for a change. Fails if netlink sockets are not
+    /// permitted.
     pub fn subscribe(timeout: Duration) -> io::Result<Self> {
         let groups = libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
         let mut socket = Socket::new(NETLINK_ROUTE)?;
-        // Ignore a failure to subscribe: sandboxes such as gVisor can list addresses, but do not report changes.
+        // Ignore a failure to subscribe: sandboxes such as gVisor can list addresses, but do not report
+        // changes.
         socket.bind(&SocketAddr::new(0, groups.cast_unsigned())).ok();
         SockRef::from(&socket).set_read_timeout(Some(timeout))?;
         Ok(Self(socket))
     }
 
-    /// Waits for a change, and returns false if the timeout passes without one. An overflow of the socket's queue of
-    /// notifications counts as a change.
+    /// Waits for a change, and returns false if the timeout passes without one. An overflow of the socket's
+    /// queue of notifications counts as a change.
     pub fn wait(&self) -> bool {
         !self.take(0).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
@@ -72,8 +77,9 @@ impl Changes {
     }
 }
 
-/// Lists the interfaces with their usable addresses. Loopback addresses, IPv6 link-local addresses and addresses that failed
-/// duplicate address detection are left out. Fails if netlink sockets are not permitted.
+/// Lists the interfaces with their usable addresses. Loopback addresses, IPv6 link-local addresses and
+/// addresses that failed duplicate address detection are left out. Fails if netlink sockets are not
+/// permitted.
 pub fn list() -> io::Result<Listing> {
     let mut links = BTreeMap::new();
     let mut take = |message| match message {
@@ -92,8 +98,8 @@ pub fn list() -> io::Result<Listing> {
     Ok(Listing { links, is_complete: has_links && has_addresses })
 }
 
-/// Sends a netlink dump request, and passes each message of the reply to `take`. Returns false if a concurrent change
-/// interrupted the dump, which may then be incomplete.
+/// Sends a netlink dump request, and passes each message of the reply to `take`. Returns false if a
+/// concurrent change interrupted the dump, which may then be incomplete.
 fn dump(request: Message, take: &mut impl FnMut(Message)) -> io::Result<bool> {
     let mut request = NetlinkMessage::from(request);
     request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
@@ -123,8 +129,9 @@ fn dump(request: Message, take: &mut impl FnMut(Message)) -> io::Result<bool> {
     }
 }
 
-/// Decodes only the headers and the name from a message that describes an interface. This is the fallback if the netlink library
-/// cannot decode the whole message, because a newer kernel may send attributes that the library refuses.
+/// Decodes only the headers and the name from a message that describes an interface. This is the fallback if
+/// the netlink library cannot decode the whole message, because a newer kernel may send attributes that the
+/// library refuses.
 fn name_only(bytes: &[u8]) -> Option<NetlinkMessage<Message>> {
     let name_bytes = u16::from_ne_bytes(*bytes.get(LINK_HEADERS_BYTES..)?.first_chunk()?);
     let length = LINK_HEADERS_BYTES + usize::from(name_bytes).next_multiple_of(4);
@@ -152,7 +159,8 @@ fn link(message: LinkMessage) -> Link {
 }
 
 fn address(message: &AddressMessage) -> Option<(IpNet, AddressHeaderFlags)> {
-    // Prefer the attribute `Local`, because on a point-to-point link `Address` is the address of the remote end.
+    // Prefer the attribute `Local`, because on a point-to-point link `Address` is the address of the remote
+    // end.
     let ip = message.attributes.iter().fold(None, |found: Option<IpAddr>, attribute| match attribute {
         AddressAttribute::Local(ip) => Some(*ip),
         AddressAttribute::Address(ip) => found.or(Some(*ip)),

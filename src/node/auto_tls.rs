@@ -17,10 +17,12 @@ use crate::config::{AllowedHost, Config};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// The most addresses of interfaces that a certificate names. A Kubernetes node can have one for every service.
+/// The most addresses of interfaces that a certificate names. A Kubernetes node can have one for every
+/// service.
 const INTERFACE_ADDRESSES_MAX_COUNT: usize = 32;
 
-/// Sets up TLS with a certificate that follows the member's names and the cluster secret. This function blocks.
+/// Sets up TLS with a certificate that follows the member's names and the cluster secret. This function
+/// blocks.
 pub(crate) fn start(
     settings: watch::Receiver<MemberSettings>,
     metadata: Metadata,
@@ -61,8 +63,8 @@ fn names(config: &Config, own_hosts: Vec<String>, mut addresses: Vec<IpAddr>) ->
     names
 }
 
-/// Returns the URLs that a member advertises, if it listens on `http_addr` and its entry in the list has `own_hosts`.
-/// If there are none, etcd's member list derives one from `http_addr`.
+/// Returns the URLs that a member advertises, if it listens on `http_addr` and its entry in the list has
+/// `own_hosts`. If there are none, etcd's member list derives one from `http_addr`.
 pub(crate) fn client_urls(config: &Config, http_addr: SocketAddr, own_hosts: &[String]) -> Vec<String> {
     // If the member listens on one address only, its entry may lead to another one.
     if !config.auto_tls || !config.advertise_client_urls.is_empty() || !http_addr.ip().is_unspecified() {

@@ -1,8 +1,8 @@
-//! `--check-config`: runs those of a node's startup checks that have no side effects, and reports a failed check with the same
-//! error as a real start.
+//! `--check-config`: runs those of a node's startup checks that have no side effects, and reports a failed
+//! check with the same error as a real start.
 //!
-//! The check must never create, lock or change a file, or open a port, because the node may be running. It does not look for
-//! corruption in the stored data; `aspen-node verify` does that.
+//! The check must never create, lock or change a file, or open a port, because the node may be running. It
+//! does not look for corruption in the stored data; `aspen-node verify` does that.
 
 use std::path::Path;
 
@@ -22,8 +22,8 @@ use crate::startup::files::check_files;
 use crate::startup::peers::{apply_peers, book, check_id, listed_id};
 use crate::startup::resources::{read_join_ticket, refuse_missing_metadata};
 
-/// Checks that a node could start with these settings and the files that they name. Returns a warning for each configured user
-/// and each `peers` entry that the node would ignore. This function blocks.
+/// Checks that a node could start with these settings and the files that they name. Returns a warning for
+/// each configured user and each `peers` entry that the node would ignore. This function blocks.
 ///
 /// # Errors
 ///
@@ -41,8 +41,8 @@ pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
     Ok(skipped.chain(ignored.iter().map(ToString::to_string)).collect())
 }
 
-/// Checks that the settings agree with the contents of the data directory: the backend that wrote it, the node's key, and the
-/// stored metadata. Returns the `peers` entries that the node would ignore.
+/// Checks that the settings agree with the contents of the data directory: the backend that wrote it, the
+/// node's key, and the stored metadata. Returns the `peers` entries that the node would ignore.
 fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     let dir = config.data_dir.as_path();
     #[cfg(feature = "hiqlite")]
@@ -66,8 +66,8 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     }
 }
 
-/// Checks that the join ticket, the node ID, the node's public `key` and `peers` agree with each other and with the `stored`
-/// metadata. Returns the `peers` entries that the node would ignore.
+/// Checks that the join ticket, the node ID, the node's public `key` and `peers` agree with each other and
+/// with the `stored` metadata. Returns the `peers` entries that the node would ignore.
 fn check_member(
     config: &Config,
     dir: &Path,
@@ -99,7 +99,8 @@ fn check_member(
             }
             book(config, &stored).map(|(_, ignored)| ignored)
         }
-        // With a join ticket or `initial_cluster`, the cluster assigns the node ID, so there is no ID to check yet.
+        // With a join ticket or `initial_cluster`, the cluster assigns the node ID, so there is no ID to
+        // check yet.
         _ if ticket.is_some() || !config.initial_cluster.is_empty() => Ok(Vec::new()),
         Some(_) => Err(MetadataError::Unnamed.into()),
         None => check_peers(config, AddressBook::new(node_id.unwrap_or(NodeId(1)), key)),

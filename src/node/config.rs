@@ -1,15 +1,17 @@
 //! Loads a node's settings, and validates them once, before anything is opened.
 //!
-//! The settings come from four layers. A later layer overrides an earlier one: defaults, `ASPEN_*` environment variables, the
-//! TOML file, flags. The table in `keys` lists every setting with its default and its allowed values, and all layers are read
-//! and checked against that table. An error names the setting, the layer that set it, and the allowed values. Loading must never
-//! open a port, create a file, or show a secret: settings hold the paths of secret files, not their content.
+//! The settings come from four layers. A later layer overrides an earlier one: defaults, `ASPEN_*`
+//! environment variables, the TOML file, flags. The table in `keys` lists every setting with its default and
+//! its allowed values, and all layers are read and checked against that table. An error names the setting,
+//! the layer that set it, and the allowed values. Loading must never open a port, create a file, or show a
+//! secret: settings hold the paths of secret files, not their content.
 //!
 //! # Invariants
 //!
 //! - A configuration file is at most `CONFIG_FILE_MAX_BYTES` long.
 //! - In a loaded [`Config`], the shortest election timeout is at least twice the heartbeat interval.
-//! - An address other than loopback in `http_addr` or `extra_http_addrs` requires a token or client certificates.
+//! - An address other than loopback in `http_addr` or `extra_http_addrs` requires a token or client
+//!   certificates.
 //! - Every number is within its range in `keys.rs`.
 
 use std::collections::BTreeMap;
@@ -76,8 +78,8 @@ pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
 pub use self::key::Key;
 pub use self::keys::KEYS;
 
-/// The size limit of a configuration file. It is large enough for a thousand peers. It keeps the node from filling its memory if
-/// the path mistakenly names some large file.
+/// The size limit of a configuration file. It is large enough for a thousand peers. It keeps the node from
+/// filling its memory if the path mistakenly names some large file.
 const CONFIG_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
 /// The names of the systemd credentials that hold the join ticket and the HTTP token. They must stay stable.
@@ -88,8 +90,8 @@ const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The node's ID. An ID that the cluster assigns takes precedence. If this is absent, the node uses the stored ID, the ID
-    /// that `peers` lists for its key, or 1.
+    /// The node's ID. An ID that the cluster assigns takes precedence. If this is absent, the node uses the
+    /// stored ID, the ID that `peers` lists for its key, or 1.
     pub node_id: Option<NodeId>,
     /// The directory for all of the node's files.
     pub data_dir: PathBuf,
@@ -104,11 +106,14 @@ pub struct Config {
     pub unix_socket_mode: Option<SocketMode>,
     /// The group that owns `unix_socket`, by name or number.
     pub unix_socket_group: Option<String>,
-    /// The URLs that etcd's member list advertises to clients for this node. If this is empty, one URL is derived from `http_addr`.
+    /// The URLs that etcd's member list advertises to clients for this node. If this is empty, one URL is
+    /// derived from `http_addr`.
     pub advertise_client_urls: Vec<ClientUrl>,
-    /// Additional host names that HTTP requests may use to address this node. The list matters only if the node requires no token.
+    /// Additional host names that HTTP requests may use to address this node. The list matters only if the
+    /// node requires no token.
     pub allowed_hosts: Vec<AllowedHost>,
-    /// An additional address that serves only health probes and metrics, without TLS and without requiring a token.
+    /// An additional address that serves only health probes and metrics, without TLS and without requiring a
+    /// token.
     #[serde(default, deserialize_with = "listen_addr::optional")]
     pub metrics_addr: Option<SocketAddr>,
     /// The file with the bearer token that HTTP requests must carry. Without it, a systemd credential is used
@@ -116,25 +121,30 @@ pub struct Config {
     pub http_token_file: Option<PathBuf>,
     /// Whether the client port's certificate and the node's token follow from the cluster secret.
     pub auto_tls: bool,
-    /// The file with the TLS certificate of the client port. Without it and `auto_tls`, the port does not use TLS.
+    /// The file with the TLS certificate of the client port. Without it and `auto_tls`, the port does not use
+    /// TLS.
     pub tls_cert: Option<PathBuf>,
     /// The file with the private key for `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// The file with the CA certificates that client certificates are verified against. If it is set, every client that connects
-    /// over TLS must present a certificate.
+    /// The file with the CA certificates that client certificates are verified against. If it is set, every
+    /// client that connects over TLS must present a certificate.
     pub client_ca: Option<PathBuf>,
-    /// The UDP address of the iroh endpoint, on which the node accepts connections from other nodes and from `aspen connect`.
+    /// The UDP address of the iroh endpoint, on which the node accepts connections from other nodes and from
+    /// `aspen connect`.
     #[serde(deserialize_with = "listen_addr::required")]
     pub iroh_addr: SocketAddr,
     /// The relay servers through which other nodes reach this node if there is no direct path.
     pub iroh_relay: Relay,
-    /// Which kinds of network paths are used to reach other nodes, such as direct paths or paths through a relay.
+    /// Which kinds of network paths are used to reach other nodes, such as direct paths or paths through a
+    /// relay.
     pub iroh_paths: Paths,
-    /// The local networks that direct, unrelayed connections to other nodes may use. If the list is empty, all are allowed.
+    /// The local networks that direct, unrelayed connections to other nodes may use. If the list is empty,
+    /// all are allowed.
     pub iroh_allow: Vec<Network>,
     /// The networks that direct, unrelayed connections to other nodes must not use.
     pub iroh_deny: Vec<Network>,
-    /// If it is set, the node runs a relay server at this address, for nodes and clients that have no direct path to each other.
+    /// If it is set, the node runs a relay server at this address, for nodes and clients that have no direct
+    /// path to each other.
     #[serde(default, deserialize_with = "listen_addr::optional")]
     pub serve_relay: Option<SocketAddr>,
     /// Whether nodes find each other on the local network by multicast DNS.
@@ -144,24 +154,25 @@ pub struct Config {
     pub secret_key_file: Option<PathBuf>,
     /// The other nodes that this node accepts connections from and knows how to reach.
     pub peers: Vec<PeerSetting>,
-    /// The public keys of clients that may use `aspen connect` with this node, in addition to the clients that are registered in
-    /// the cluster.
+    /// The public keys of clients that may use `aspen connect` with this node, in addition to the clients
+    /// that are registered in the cluster.
     pub client_keys: Vec<ClientSetting>,
     /// Whether the node turns etcd's authentication on and keeps it on. `false` does not turn it off.
     pub auth_enabled: bool,
-    /// The users that this node creates in the cluster, keyed by name. If someone changes a declared property of such a user,
-    /// the node changes it back.
+    /// The users that this node creates in the cluster, keyed by name. If someone changes a declared property
+    /// of such a user, the node changes it back.
     #[serde(default)]
     pub users: BTreeMap<String, UserSetting>,
-    /// The roles that this node creates in the cluster, keyed by name. If someone changes a declared property of such a role,
-    /// the node changes it back.
+    /// The roles that this node creates in the cluster, keyed by name. If someone changes a declared property
+    /// of such a role, the node changes it back.
     #[serde(default)]
     pub roles: BTreeMap<String, RoleSetting>,
     /// How a new node bootstraps or joins its cluster.
     pub bootstrap: Bootstrap,
     /// The host names of all nodes of the cluster. The nodes use these names to find each other.
     pub initial_cluster: Vec<String>,
-    /// The file with the secret for `initial_cluster` and `auto_tls`. If it is not set, a systemd credential is used.
+    /// The file with the secret for `initial_cluster` and `auto_tls`. If it is not set, a systemd credential
+    /// is used.
     pub cluster_secret_file: Option<PathBuf>,
     /// The file with the join ticket, the secret with which a new node joins an existing cluster.
     pub join_ticket_file: Option<PathBuf>,
@@ -171,14 +182,16 @@ pub struct Config {
     pub name: Option<String>,
     /// Whether a node that has lost its data rejoins automatically.
     pub healing: Healing,
-    /// The initial backoff, in seconds, for a machine that has lost its data repeatedly. The machine must wait this long before
-    /// it rejoins the cluster automatically. The backoff grows with further losses.
+    /// The initial backoff, in seconds, for a machine that has lost its data repeatedly. The machine must
+    /// wait this long before it rejoins the cluster automatically. The backoff grows with further losses.
     pub healing_backoff_s: u64,
-    /// For how many seconds a downgrade to the previous release stays possible after all members are upgraded.
+    /// For how many seconds a downgrade to the previous release stays possible after all members are
+    /// upgraded.
     pub rollback_window_s: u64,
     /// The highest cluster version that this node lets the cluster be raised to.
     pub cluster_version_max: Option<u32>,
-    /// This node's priority for leadership. Leadership is transferred to the healthy voter with the highest priority.
+    /// This node's priority for leadership. Leadership is transferred to the healthy voter with the highest
+    /// priority.
     pub leader_priority: u32,
     /// Whether the node keeps its data on disk or only in memory.
     pub storage: Storage,
@@ -206,8 +219,8 @@ pub struct Config {
     /// systemd's credential store, which a check of the settings reads if it has no `credentials_dir`.
     #[serde(skip)]
     pub credential_store: Option<PathBuf>,
-    /// The join ticket, with which a new node joins an existing cluster. It is a secret, so only the `--join` flag sets it,
-    /// never the configuration file or the environment.
+    /// The join ticket, with which a new node joins an existing cluster. It is a secret, so only the `--join`
+    /// flag sets it, never the configuration file or the environment.
     #[serde(skip)]
     pub join: Option<Secret>,
 }
@@ -218,10 +231,11 @@ pub struct Config {
 pub enum Bootstrap {
     /// The node bootstraps a single-node cluster, unless it has peers, a join ticket or `initial_cluster`.
     Auto,
-    /// The node never bootstraps by itself. Unless it joins with a ticket or through `initial_cluster`, it waits for `aspen
-    /// init`, or for a leader to add it.
+    /// The node never bootstraps by itself. Unless it joins with a ticket or through `initial_cluster`, it
+    /// waits for `aspen init`, or for a leader to add it.
     Manual,
-    /// The node bootstraps a cluster together with the nodes in `peers`. Each of these nodes must list all the others.
+    /// The node bootstraps a cluster together with the nodes in `peers`. Each of these nodes must list all
+    /// the others.
     Static,
 }
 
@@ -271,19 +285,20 @@ pub enum NetworkProfile {
 pub struct RaftConfig {
     /// Pause between two heartbeats of a leader.
     pub heartbeat_interval_ms: u64,
-    /// The shortest election timeout. A failed election is repeated after a random time between this and `election_timeout_max_ms`.
+    /// The shortest election timeout. A failed election is repeated after a random time between this and
+    /// `election_timeout_max_ms`.
     pub election_timeout_min_ms: u64,
-    /// The longest election timeout. A follower starts an election if it has not heard from the leader for this time, or for up
-    /// to twice as long if the leader's heartbeats were irregular.
+    /// The longest election timeout. A follower starts an election if it has not heard from the leader for
+    /// this time, or for up to twice as long if the leader's heartbeats were irregular.
     pub election_timeout_max_ms: u64,
-    /// How long the leader delays raising the cluster version, counted from the most recent start of any member. If it is set,
-    /// it replaces `rollback_window_s`.
+    /// How long the leader delays raising the cluster version, counted from the most recent start of any
+    /// member. If it is set, it replaces `rollback_window_s`.
     pub version_raised_after_ms: Option<u64>,
-    /// The number of applied log entries after which the node purges old entries. With fewer than three voters, it takes a
-    /// snapshot first. A node with a large state waits longer.
+    /// The number of applied log entries after which the node purges old entries. With fewer than three
+    /// voters, it takes a snapshot first. A node with a large state waits longer.
     pub snapshot_every_entries: u64,
-    /// The total size of applied requests after which the node purges old log entries, however few they are. With fewer than
-    /// three voters, a node with a large state waits longer.
+    /// The total size of applied requests after which the node purges old log entries, however few they are.
+    /// With fewer than three voters, a node with a large state waits longer.
     pub snapshot_every_bytes: u64,
 }
 
@@ -291,12 +306,13 @@ pub struct RaftConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageOptions {
-    /// The page cache size of the database that holds the applied state. The default is proportional to the available memory.
+    /// The page cache size of the database that holds the applied state. The default is proportional to the
+    /// available memory.
     pub cache_bytes: Option<u64>,
     /// Longest time between two durable checkpoints of the state.
     pub checkpoint_interval_ms: u64,
-    /// The disk space that is reserved for deletes and compaction. If less is free, writes that add data are refused. The
-    /// default is proportional to the disk's size.
+    /// The disk space that is reserved for deletes and compaction. If less is free, writes that add data are
+    /// refused. The default is proportional to the disk's size.
     pub disk_reserve_bytes: Option<u64>,
     /// Pause between two scrubs, which check all data on disk for corruption.
     pub scrub_interval_s: u64,
@@ -306,9 +322,11 @@ pub struct StorageOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KvConfig {
-    /// The number of revisions that automatic compaction keeps. If it is absent, history is limited by age and size instead.
+    /// The number of revisions that automatic compaction keeps. If it is absent, history is limited by age
+    /// and size instead.
     pub history_revisions: Option<u64>,
-    /// The time for which automatic compaction keeps all history, unless a disk is short of space or `history_revisions` is set.
+    /// The time for which automatic compaction keeps all history, unless a disk is short of space or
+    /// `history_revisions` is set.
     pub history_min_age_s: u64,
     /// How long a restore may go without uploading data before the leader aborts it.
     pub restore_idle_timeout_s: u64,
@@ -320,7 +338,8 @@ pub struct KvConfig {
     pub compression: Compression,
 }
 
-/// How a node compresses new values. The choice does not affect reads: a node can read both compressed and uncompressed values.
+/// How a node compresses new values. The choice does not affect reads: a node can read both compressed and
+/// uncompressed values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
@@ -337,14 +356,15 @@ impl KvConfig {
     }
 }
 
-/// The inputs to `Config::load`: the command line, the environment, and a validator for the entries of `peers`.
+/// The inputs to `Config::load`: the command line, the environment, and a validator for the entries of
+/// `peers`.
 pub struct Sources<'a> {
     /// The command line.
     pub flags: &'a Flags,
     /// All environment variables. Settings are read from those that begin with `ASPEN_`.
     pub environment: Vec<(OsString, OsString)>,
-    /// Validates a `peers` entry that is a ticket: a string with a node's ID, public key and addresses. The error says why the
-    /// ticket is invalid.
+    /// Validates a `peers` entry that is a ticket: a string with a node's ID, public key and addresses. The
+    /// error says why the ticket is invalid.
     pub validate_peer: fn(&str) -> Result<(), String>,
 }
 
@@ -354,14 +374,15 @@ pub struct Loaded {
     /// The settings.
     pub config: Config,
     values: BTreeMap<&'static str, (Value, Origin)>,
-    /// The environment variables that begin with `ASPEN_` but that Aspen does not know. Each comes with the known variable that
-    /// was probably meant, if there is a similar one.
+    /// The environment variables that begin with `ASPEN_` but that Aspen does not know. Each comes with the
+    /// known variable that was probably meant, if there is a similar one.
     unknown_variables: Vec<(String, Option<String>)>,
     etcd_variables: EtcdVariables,
 }
 
 impl Config {
-    /// Loads the settings from the defaults, the environment, the configuration file and the flags, and validates the result.
+    /// Loads the settings from the defaults, the environment, the configuration file and the flags, and
+    /// validates the result.
     ///
     /// # Errors
     ///
@@ -425,13 +446,15 @@ impl Config {
         paths.into_iter().chain(passwords).filter_map(|(key, path)| Some((key, path?)))
     }
 
-    /// Whether a new node with these settings bootstraps a single-node cluster, provided that it has no join ticket.
+    /// Whether a new node with these settings bootstraps a single-node cluster, provided that it has no join
+    /// ticket.
     pub(crate) fn starts_alone(&self) -> bool {
         self.bootstrap == Bootstrap::Auto && self.peers.is_empty() && self.initial_cluster.is_empty()
     }
 
-    /// Whether the settings declare which machines should be members. They do if `initial_cluster` is set, or if `bootstrap` is
-    /// `static`, which makes `peers` the member list. Otherwise, `peers` only lists nodes to contact.
+    /// Whether the settings declare which machines should be members. They do if `initial_cluster` is set, or
+    /// if `bootstrap` is `static`, which makes `peers` the member list. Otherwise, `peers` only lists nodes
+    /// to contact.
     pub(crate) fn declares_members(&self) -> bool {
         self.bootstrap == Bootstrap::Static || !self.initial_cluster.is_empty()
     }
@@ -441,13 +464,14 @@ impl Config {
         self.peers.iter().map(PeerSetting::peer).collect()
     }
 
-    /// Whether the node may recover from corrupt data automatically, by repairing its files or by moving them aside and rejoining.
+    /// Whether the node may recover from corrupt data automatically, by repairing its files or by moving them
+    /// aside and rejoining.
     pub(crate) fn heals(&self) -> bool {
         self.healing == Healing::On && self.storage == Storage::Redb
     }
 
-    /// Returns which relay servers the node uses. This is `iroh_relay`, except that a node with no configured relay uses its own
-    /// relay server if it runs one (`serve_relay`).
+    /// Returns which relay servers the node uses. This is `iroh_relay`, except that a node with no configured
+    /// relay uses its own relay server if it runs one (`serve_relay`).
     pub fn relay(&self) -> Relay {
         match (&self.iroh_relay, self.serve_relay) {
             (Relay::Disabled, Some(addr)) => {
@@ -462,8 +486,8 @@ impl Config {
         Networks { allow: self.iroh_allow.clone(), deny: self.iroh_deny.clone() }
     }
 
-    /// Returns the configured host names that the node accepts in HTTP requests: the hosts in `advertise_client_urls`, and
-    /// `allowed_hosts`.
+    /// Returns the configured host names that the node accepts in HTTP requests: the hosts in
+    /// `advertise_client_urls`, and `allowed_hosts`.
     pub fn host_names(&self) -> Vec<AllowedHost> {
         let advertised = self.advertise_client_urls.iter().map(ClientUrl::host);
         advertised.chain(self.allowed_hosts.iter().cloned()).collect()
@@ -481,8 +505,8 @@ impl Config {
         self.join_ticket_path().map(read).transpose()
     }
 
-    /// Returns the path of the file with the join ticket: the configured file, or else a systemd credential. Returns `None` if
-    /// there is neither, or if `--join` supplied the ticket directly.
+    /// Returns the path of the file with the join ticket: the configured file, or else a systemd credential.
+    /// Returns `None` if there is neither, or if `--join` supplied the ticket directly.
     pub(crate) fn join_ticket_path(&self) -> Option<PathBuf> {
         let path = self.join_ticket_file.clone().or_else(|| self.credential(JOIN_TICKET_CREDENTIAL));
         path.filter(|_| self.join.is_none())
@@ -504,8 +528,8 @@ impl Config {
 }
 
 impl Loaded {
-    /// Returns one warning that lists the ignored environment variables: unknown `ASPEN_*` ones, and etcd's. Returns `None` if
-    /// there are none. Such variables do not make the settings invalid.
+    /// Returns one warning that lists the ignored environment variables: unknown `ASPEN_*` ones, and etcd's.
+    /// Returns `None` if there are none. Such variables do not make the settings invalid.
     pub fn warning(&self) -> Option<String> {
         let each = self.unknown_variables.iter().map(|(name, nearest)| match nearest {
             Some(nearest) => format!("{name} (did you mean {nearest}?)"),
@@ -526,20 +550,23 @@ impl Loaded {
     }
 }
 
-/// Looks up the effective value of the setting `key`, and the source that set it. Returns `None` if the setting has no value.
+/// Looks up the effective value of the setting `key`, and the source that set it. Returns `None` if the
+/// setting has no value.
 fn set_value(figment: &Figment, key: &Key) -> Option<(Value, Origin)> {
     let value = figment.find_value(key.name).ok()?;
     let metadata = figment.get_metadata(value.tag()).expect("every value comes from a layer");
     Some((value, Layer::origin(metadata, key)))
 }
 
-/// Converts figment's deserialization error to a `ConfigError` that names the setting, the source that set it, and the allowed values.
+/// Converts figment's deserialization error to a `ConfigError` that names the setting, the source that set
+/// it, and the allowed values.
 fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
     let key = schema::find(&path).or_else(|| schema::find_parent(&path));
     let Some(key) = key else {
-        // No single setting matches the error's path. So the error must be about a table such as `raft`, which was given a value
-        // that is not a table. `Layer::origin` needs a setting to describe the source, so pass it the table's first setting.
+        // No single setting matches the error's path. So the error must be about a table such as `raft`,
+        // which was given a value that is not a table. `Layer::origin` needs a setting to describe the
+        // source, so pass it the table's first setting.
         let table = error.path.first().cloned().unwrap_or_default();
         let keys = KEYS.iter().find(|key| key.name.starts_with(&format!("{table}.")));
         let key = keys.expect("unknown keys are refused layer by layer, before values are read");

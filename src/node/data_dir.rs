@@ -1,7 +1,7 @@
 //! Creates and locks the data directory, and refuses a directory that has unrelated files and no Aspen data.
 //!
-//! Two processes must never write to the same data directory, and a node must never write into a directory that is used for
-//! something else. The functions here block briefly on disk I/O.
+//! Two processes must never write to the same data directory, and a node must never write into a directory
+//! that is used for something else. The functions here block briefly on disk I/O.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
@@ -15,13 +15,14 @@ use rustix::io::Errno;
 
 use super::identity::SECRET_KEY_FILE_NAME;
 
-/// The name of the file to which the node writes its own ticket (its ID, key and addresses) for scripts to read. The name must
-/// stay stable.
+/// The name of the file to which the node writes its own ticket (its ID, key and addresses) for scripts to
+/// read. The name must stay stable.
 pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
 const LOCK_FILE_NAME: &str = "lock";
 
-/// The subdirectory of the data directory in which an embedded Hiqlite node keeps its data. The name must stay stable.
+/// The subdirectory of the data directory in which an embedded Hiqlite node keeps its data. The name must
+/// stay stable.
 pub const HIQLITE_DIR: &str = "hiqlite";
 
 /// The file names that identify a directory as an Aspen data directory. They must stay stable.
@@ -36,8 +37,9 @@ const OWN_NAMES: &[&str] = &[
     "admission.moved",
 ];
 
-/// File names that are ignored when deciding whether a directory is Aspen's or is used for something else. Aspen or a freshly
-/// formatted file system creates them, but they do not prove that the directory holds Aspen data.
+/// File names that are ignored when deciding whether a directory is Aspen's or is used for something else.
+/// Aspen or a freshly formatted file system creates them, but they do not prove that the directory holds
+/// Aspen data.
 const NEUTRAL_NAMES: &[&str] = &[
     LOCK_FILE_NAME,
     ENDPOINT_FILE_NAME,
@@ -53,7 +55,8 @@ const NEUTRAL_NAMES: &[&str] = &[
     "lost+found",
 ];
 
-/// A data directory that this process has locked. The lock lasts until the process exits, even if this value is dropped.
+/// A data directory that this process has locked. The lock lasts until the process exits, even if this value
+/// is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -121,8 +124,8 @@ pub enum DataDirError {
         uid: u32,
         source: io::Error,
     },
-    /// The command runs as root on a directory that root owns, but that other users can write to. This is unsafe, because they
-    /// could plant links there, which root would follow.
+    /// The command runs as root on a directory that root owns, but that other users can write to. This is
+    /// unsafe, because they could plant links there, which root would follow.
     #[error(
         "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created. If its file system has fixed modes, run this command as another user",
         path.display(), aspen_store::suggest::quoted(path)
@@ -134,8 +137,8 @@ pub enum DataDirError {
         path.display()
     )]
     Gone { path: PathBuf },
-    /// The node that uses this directory last ran with `storage = "memory"`, so the directory has no data to verify, repair or
-    /// recover.
+    /// The node that uses this directory last ran with `storage = "memory"`, so the directory has no data to
+    /// verify, repair or recover.
     #[error(
         "the node that uses {} was last started with storage = \"memory\", so there is nothing to verify, repair or recover: its keys, log and votes are lost when it exits. If it is still running, `aspen backup FILE` saves its keys",
         path.display()
@@ -174,14 +177,14 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create(path, |dir| RealDisk.sync_dir(dir))?;
         refuse_foreign(path)?;
-        // Leak the lock file's descriptor, so that the lock lasts until the process exits. Other threads may keep the log and
-        // the state database open until then.
+        // Leak the lock file's descriptor, so that the lock lasts until the process exits. Other threads may
+        // keep the log and the state database open until then.
         let _ = lock(&find(path)?, path)?.into_raw_fd();
         Ok(Self { path: path.to_owned() })
     }
 
-    /// Runs the checks of [`DataDir::open`] without changing anything. Unlike `open`, it accepts a directory that another
-    /// process has locked.
+    /// Runs the checks of [`DataDir::open`] without changing anything. Unlike `open`, it accepts a directory
+    /// that another process has locked.
     pub(crate) fn check(path: &Path) -> Result<(), DataDirError> {
         let existing = match find(path) {
             Ok(_) => refuse_foreign(path).map(|()| path)?,
@@ -199,8 +202,8 @@ impl DataDir {
         &self.path
     }
 
-    /// Writes the node's ticket (its ID, key and addresses) to the file `endpoint`, for scripts to read. The file is replaced
-    /// atomically.
+    /// Writes the node's ticket (its ID, key and addresses) to the file `endpoint`, for scripts to read. The
+    /// file is replaced atomically.
     ///
     /// # Errors
     ///
@@ -210,8 +213,8 @@ impl DataDir {
     }
 }
 
-/// Detects that the data directory was removed or replaced while the node runs. The check is needed because files that are
-/// already open stay writable after their removal, so writes would succeed and then be lost.
+/// Detects that the data directory was removed or replaced while the node runs. The check is needed because
+/// files that are already open stay writable after their removal, so writes would succeed and then be lost.
 #[derive(Clone, Debug)]
 pub(super) struct Presence {
     dir: PathBuf,
@@ -220,16 +223,16 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// Records the device and inode of `file_name` in `dir`, which `ensure` later compares against. The node must never replace
-    /// that file while it runs.
+    /// Records the device and inode of `file_name` in `dir`, which `ensure` later compares against. The node
+    /// must never replace that file while it runs.
     pub(super) fn of(dir: &Path, file_name: &str) -> Result<Self, DataDirError> {
         let file = dir.join(file_name);
         let found = fs::symlink_metadata(&file).map_err(|source| DataDirError::of(&file, source))?;
         Ok(Self { dir: dir.to_owned(), file, id: (found.dev(), found.ino()) })
     }
 
-    /// Fails if the data directory is gone: the recorded file is missing, or a different file has its path. Other I/O errors are
-    /// ignored, because they do not prove that the directory is gone.
+    /// Fails if the data directory is gone: the recorded file is missing, or a different file has its path.
+    /// Other I/O errors are ignored, because they do not prove that the directory is gone.
     pub(super) fn ensure(&self) -> Result<(), DataDirError> {
         let is_there = match fs::symlink_metadata(&self.file) {
             Ok(found) => (found.dev(), found.ino()) == self.id,
@@ -252,9 +255,9 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     written.map_err(|source| DataDirError::of(&path, source))
 }
 
-/// Creates the directory `path` and any missing ancestors. To make them durable, it calls `sync_dir` on the parent of each
-/// directory in the path. Otherwise a power cut could lose the data directory, and the acknowledged writes in it. The syncs are
-/// repeated at every start until the directory holds a node's data.
+/// Creates the directory `path` and any missing ancestors. To make them durable, it calls `sync_dir` on the
+/// parent of each directory in the path. Otherwise a power cut could lose the data directory, and the
+/// acknowledged writes in it. The syncs are repeated at every start until the directory holds a node's data.
 fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(), DataDirError> {
     let missing = missing_directories(path);
     match fs::metadata(path) {
@@ -278,9 +281,10 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     for dir in named.into_iter().rev() {
         let parent = disk::parent(dir);
         match sync_dir(parent) {
-            // A failed sync is an error only if this call created `dir`. If `dir` already existed, the sync is a precaution: an
-            // earlier start may have created it and been killed before syncing. A parent that this process cannot sync suggests
-            // that another user created `dir`, so the failure is ignored.
+            // A failed sync is an error only if this call created `dir`. If `dir` already existed, the sync
+            // is a precaution: an earlier start may have created it and been killed before syncing. A parent
+            // that this process cannot sync suggests that another user created `dir`, so the failure is
+            // ignored.
             Err(source) if missing.contains(&dir) => return Err(DataDirError::of(parent, source)),
             _ => {}
         }
@@ -288,8 +292,8 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     Ok(())
 }
 
-/// Returns `path` followed by its ancestors, innermost first. For a relative path, only the ancestors that are written in the
-/// path are included.
+/// Returns `path` followed by its ancestors, innermost first. For a relative path, only the ancestors that
+/// are written in the path are included.
 fn named_directories(path: &Path) -> impl Iterator<Item = &Path> {
     path.ancestors().take_while(|dir| !dir.as_os_str().is_empty())
 }
@@ -330,28 +334,30 @@ pub(super) fn find(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-/// Takes an exclusive lock on the data directory's lock file, and writes this process's ID into the file. `dir` is the open
-/// directory, and `path` is used only in errors. The kernel releases the lock when the process exits, even if it is killed.
+/// Takes an exclusive lock on the data directory's lock file, and writes this process's ID into the file.
+/// `dir` is the open directory, and `path` is used only in errors. The kernel releases the lock when the
+/// process exits, even if it is killed.
 pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
     let failed = |source| DataDirError::of(&path.join(LOCK_FILE_NAME), source);
     let mut file = open_lock(dir, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
     file.try_lock().map_err(|error| not_locked(path, &file, error))?;
-    // Write the process ID over the old content, and truncate only afterwards. Truncating first would free the file's space,
-    // which a full disk might not give back.
+    // Write the process ID over the old content, and truncate only afterwards. Truncating first would free
+    // the file's space, which a full disk might not give back.
     let pid = format!("{}\n", std::process::id());
     match file.write_all(pid.as_bytes()).and_then(|()| file.set_len(pid.len() as u64)) {
-        // Ignore a full disk. The lock works without the process ID, which only lets other processes report who holds it.
+        // Ignore a full disk. The lock works without the process ID, which only lets other processes report
+        // who holds it.
         Err(full) if full.kind() == io::ErrorKind::StorageFull => Ok(file),
         written => written.map(|()| file).map_err(failed),
     }
 }
 
-/// Like [`lock`], but takes a shared lock, and neither creates nor writes the lock file. Returns `None` if there is no lock
-/// file, as in a copied data directory on which no node has run.
+/// Like [`lock`], but takes a shared lock, and neither creates nor writes the lock file. Returns `None` if
+/// there is no lock file, as in a copied data directory on which no node has run.
 pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, DataDirError> {
     match open_lock(dir, OFlags::RDONLY) {
-        // Take a shared lock, because the file is open read-only, and NFS grants an exclusive lock only on a file that is open
-        // for writing.
+        // Take a shared lock, because the file is open read-only, and NFS grants an exclusive lock only on a
+        // file that is open for writing.
         Ok(file) => match file.try_lock_shared() {
             Ok(()) => Ok(Some(file)),
             Err(error) => Err(not_locked(path, &file, error)),
@@ -361,8 +367,8 @@ pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, Dat
     }
 }
 
-/// Opens the lock file, which must be a regular file. A symbolic link is refused, because writing the process ID would overwrite
-/// the link's target.
+/// Opens the lock file, which must be a regular file. A symbolic link is refused, because writing the process
+/// ID would overwrite the link's target.
 fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let strange = || io::Error::other("it is not a regular file. Remove it");
     let is_linked = || {
@@ -374,9 +380,9 @@ fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let file = match rustix::fs::openat(dir, LOCK_FILE_NAME, flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => File::from(file),
         Err(Errno::LOOP) => return Err(strange()),
-        // Return a specific error if the inaccessible lock file is a hard link. The usual "permission denied" error advises
-        // changing the owner. Following that advice would give the linked file, which belongs to another user, to the node's
-        // user.
+        // Return a specific error if the inaccessible lock file is a hard link. The usual "permission denied"
+        // error advises changing the owner. Following that advice would give the linked file, which belongs
+        // to another user, to the node's user.
         Err(Errno::ACCESS) if is_linked() => {
             return Err(io::Error::other("it is a hard link to a file of another user. Remove it"));
         }

@@ -1,4 +1,5 @@
-//! The settings that a node reports to the leader: this machine's name, and which machines should be members of the cluster.
+//! The settings that a node reports to the leader: this machine's name, and which machines should be members
+//! of the cluster.
 
 mod initial_cluster;
 
@@ -10,12 +11,12 @@ use aspen_store::metadata::Metadata;
 pub(crate) use self::initial_cluster::InitialCluster;
 use crate::config::{Config, ConfigError, Healing};
 
-/// The default UDP port for connections between nodes, written as the suffix of a `host:port` string. It is stripped when a
-/// machine name is derived from such a string.
+/// The default UDP port for connections between nodes, written as the suffix of a `host:port` string. It is
+/// stripped when a machine name is derived from such a string.
 const DEFAULT_PORT: &str = ":4601";
 
-/// The node's current settings, with the member lists `peers` and `initial_cluster` already parsed. A configuration reload
-/// replaces the whole value.
+/// The node's current settings, with the member lists `peers` and `initial_cluster` already parsed. A
+/// configuration reload replaces the whole value.
 #[derive(Clone)]
 pub(crate) struct MemberSettings {
     pub config: Config,
@@ -28,14 +29,16 @@ pub(crate) struct MemberSettings {
 }
 
 impl MemberSettings {
-    /// Collects the settings that concern membership. This function blocks, because it reads the cluster secret from its file.
+    /// Collects the settings that concern membership. This function blocks, because it reads the cluster
+    /// secret from its file.
     pub fn of(config: &Config, peers: Vec<Peer>) -> Result<Self, ConfigError> {
         let secrets = config.read_cluster_secret()?;
         let names = secrets.as_ref().and_then(|secrets| InitialCluster::of(config, secrets));
         Ok(Self { config: config.clone(), peers, names, secrets, host_name: host_name() })
     }
 
-    /// Returns the host names, and then the IP addresses, of this machine's entry in `initial_cluster` or `peers`.
+    /// Returns the host names, and then the IP addresses, of this machine's entry in `initial_cluster` or
+    /// `peers`.
     pub fn own_hosts(&self, metadata: &Metadata) -> Vec<String> {
         let key = metadata.public_key();
         let keys = metadata.roster().keys;
@@ -51,9 +54,9 @@ impl MemberSettings {
         hosts
     }
 
-    /// Updates the `Declaration`, the summary of its settings that this node reports to the leader. The summary has the
-    /// machine's name, the configured member list, and the settings for downgrades and for healing (automatic recovery from data
-    /// loss).
+    /// Updates the `Declaration`, the summary of its settings that this node reports to the leader. The
+    /// summary has the machine's name, the configured member list, and the settings for downgrades and for
+    /// healing (automatic recovery from data loss).
     pub fn declare(&self, metadata: &Metadata, replica: &Replica) {
         let config = &self.config;
         let list = self.list(metadata);
@@ -66,9 +69,9 @@ impl MemberSettings {
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
-                // If this node's settings declare users, report that fact immediately, even before the node has compared them
-                // with the cluster's users. Until other nodes learn that this node declares users, they could overwrite those
-                // users' passwords.
+                // If this node's settings declare users, report that fact immediately, even before the node
+                // has compared them with the cluster's users. Until other nodes learn that this node declares
+                // users, they could overwrite those users' passwords.
                 users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
                 rollback: Some(RollbackTerms {
                     window_s: config.rollback_window_s,
@@ -105,9 +108,9 @@ impl MemberSettings {
             list.iter().find(|listed| listed.public_key == Some(key)).and_then(|listed| listed.name.clone());
         self.config.name.clone().or(declared).unwrap_or_else(|| {
             let host = self.host_name.clone();
-            // Append the port, so that several nodes on one host get different names. If the port is 0, append the first digits
-            // of the node's public key instead. The default port is removed again below, except after a numeric host name, which
-            // alone would look like a node ID.
+            // Append the port, so that several nodes on one host get different names. If the port is 0,
+            // append the first digits of the node's public key instead. The default port is removed again
+            // below, except after a numeric host name, which alone would look like a node ID.
             let name = match self.config.iroh_addr.port() {
                 0 => format!("{host}:{}", key.short()),
                 port => format!("{host}:{port}"),

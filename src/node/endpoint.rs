@@ -1,5 +1,5 @@
-//! Builds the configuration of the node's iroh endpoint, which other nodes connect to, and opens the listener for the node's
-//! relay server.
+//! Builds the configuration of the node's iroh endpoint, which other nodes connect to, and opens the listener
+//! for the node's relay server.
 
 use std::net::SocketAddr;
 
@@ -14,9 +14,9 @@ use crate::config::{Config, NetworkProfile};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// Returns the settings by which this node's endpoint reaches other nodes: its bind address, its relay servers, and whether
-/// direct paths are allowed. If `ticket` is given, the result also has a `RelayPass`, which proves to a relay that this node
-/// holds that join ticket.
+/// Returns the settings by which this node's endpoint reaches other nodes: its bind address, its relay
+/// servers, and whether direct paths are allowed. If `ticket` is given, the result also has a `RelayPass`,
+/// which proves to a relay that this node holds that join ticket.
 pub(crate) fn reach(config: &Config, identity: &Identity, ticket: Option<&JoinTicket>) -> Reach {
     let pass = ticket.map(|ticket| RelayPass::of(ticket, &identity.public_key()));
     Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass }

@@ -1,9 +1,9 @@
-//! Drives the entry state machine ([`aspen_membership::entry`]), which decides how this machine joins its cluster and remains a
-//! member.
+//! Drives the entry state machine ([`aspen_membership::entry`]), which decides how this machine joins its
+//! cluster and remains a member.
 //!
-//! The driver carries out the state machine's actions, both before Raft starts (`starting`) and while it runs (`running`). It
-//! also holds the secrets of join tickets, which the state machine knows only by name. The driver must never make a decision
-//! itself, because the simulation tests run only the state machine.
+//! The driver carries out the state machine's actions, both before Raft starts (`starting`) and while it runs
+//! (`running`). It also holds the secrets of join tickets, which the state machine knows only by name. The
+//! driver must never make a decision itself, because the simulation tests run only the state machine.
 
 mod calls;
 pub(crate) mod poll;
@@ -36,14 +36,15 @@ use crate::config::{Bootstrap, Config, Storage};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// The reason that is reported when the entry state machine asks to restart the process. It asks in two cases:
+/// The reason that is reported when the entry state machine asks to restart the process. It asks in two
+/// cases:
 ///
 /// - The node has stored a new node ID that the cluster assigned.
 /// - The node has recorded that its data no longer diverges from the cluster's.
 const ADMITTED: &str = "its cluster has admitted this machine";
 
-/// A channel that holds the current `NameServer`, if any. That server answers other nodes that call this one by its host name in
-/// `initial_cluster`.
+/// A channel that holds the current `NameServer`, if any. That server answers other nodes that call this one
+/// by its host name in `initial_cluster`.
 type NameServers = watch::Sender<Option<Arc<NameServer>>>;
 
 struct Driver<'a> {
@@ -51,11 +52,11 @@ struct Driver<'a> {
     key: PublicKey,
     settings: watch::Receiver<MemberSettings>,
     secrets: Mutex<BTreeMap<Secret, JoinSecret>>,
-    /// The DNS lookup state for each host name, kept from one lookup to the next. A lookup takes its entry out of the map while
-    /// it runs, and puts it back afterwards.
+    /// The DNS lookup state for each host name, kept from one lookup to the next. A lookup takes its entry
+    /// out of the map while it runs, and puts it back afterwards.
     lookups: Mutex<BTreeMap<HostName, PolledName>>,
-    /// A random number to use as the incarnation of the next data directory that this machine creates. An incarnation identifies
-    /// one data directory.
+    /// A random number to use as the incarnation of the next data directory that this machine creates. An
+    /// incarnation identifies one data directory.
     fresh: u64,
 }
 
@@ -72,10 +73,12 @@ impl<'a> Driver<'a> {
         Self { node, key, settings, secrets, lookups: Mutex::default(), fresh }
     }
 
-    /// Runs the entry state machine, beginning with `event`, and carries out its actions until one of them ends the run:
+    /// Runs the entry state machine, beginning with `event`, and carries out its actions until one of them
+    /// ends the run:
     ///
     /// - `Action::Open` lets the caller open the node's metadata. The result is `None`.
-    /// - `Action::Start` lets the caller start the node. The result is the join ticket to start with, if there is one.
+    /// - `Action::Start` lets the caller start the node. The result is the join ticket to start with, if
+    ///   there is one.
     /// - `Action::Restart` and `Action::Fail` are returned as errors.
     async fn run(&self, mut event: Event) -> Result<Option<JoinTicket>, NodeError> {
         let mut entry = Entry::new(self.settings(), self.fresh);
@@ -120,7 +123,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Carries out an action whose result the state machine waits for, and returns that result as the next event.
+    /// Carries out an action whose result the state machine waits for, and returns that result as the next
+    /// event.
     async fn call(&self, action: Action) -> Result<Event, NodeError> {
         Ok(match action {
             Action::Pause(time) => {
@@ -209,8 +213,8 @@ impl<'a> Driver<'a> {
             .clone()
     }
 
-    /// Converts a join ticket to the state machine's `Ticket`, in which the label `name` replaces the ticket's secret. The
-    /// driver stores the real secret under that label.
+    /// Converts a join ticket to the state machine's `Ticket`, in which the label `name` replaces the
+    /// ticket's secret. The driver stores the real secret under that label.
     fn conceal(&self, name: Secret, ticket: Option<JoinTicket>) -> Option<Ticket> {
         let ticket = ticket?;
         self.keep(name, ticket.secret.clone());
@@ -228,7 +232,8 @@ impl MemberSettings {
     }
 }
 
-/// Builds the state machine's `Settings` from `config`. `peers` is left empty, for the caller to fill in if needed.
+/// Builds the state machine's `Settings` from `config`. `peers` is left empty, for the caller to fill in if
+/// needed.
 fn settings_of(config: &Config, key: PublicKey) -> Settings {
     Settings {
         key,
@@ -244,15 +249,16 @@ fn settings_of(config: &Config, key: PublicKey) -> Settings {
     }
 }
 
-/// Whether this member has been given a new key pair, and may therefore ask for a new node ID. The public `key` must differ from
-/// the one in the `stored` metadata, and must be listed in `peers`. See [`entry::has_new_key`] for the remaining conditions.
+/// Whether this member has been given a new key pair, and may therefore ask for a new node ID. The public
+/// `key` must differ from the one in the `stored` metadata, and must be listed in `peers`. See
+/// [`entry::has_new_key`] for the remaining conditions.
 pub(crate) fn has_new_key(config: &Config, stored: &Metadata, key: PublicKey) -> bool {
     let settings = Settings { peers: config.listed_peers().unwrap_or_default(), ..settings_of(config, key) };
     entry::has_new_key(&settings, &facts::directory(stored))
 }
 
-/// Chooses which join ticket to use if the data directory already has a node ID. The candidates are the `given` ticket, and the
-/// stored ticket with which the node obtained its ID. See [`entry::ticket_of`].
+/// Chooses which join ticket to use if the data directory already has a node ID. The candidates are the
+/// `given` ticket, and the stored ticket with which the node obtained its ID. See [`entry::ticket_of`].
 pub(crate) fn ticket_of(
     config: &Config,
     metadata: &Metadata,
@@ -269,8 +275,8 @@ pub(crate) fn ticket_of(
     Ok(chosen.and_then(|ticket| if ticket.secret == Secret::Stored { stored } else { given }))
 }
 
-/// Returns the stored join ticket with which this node obtained its ID from the cluster. Returns `None` if no ticket is stored,
-/// or if the cluster did not assign the ID.
+/// Returns the stored join ticket with which this node obtained its ID from the cluster. Returns `None` if no
+/// ticket is stored, or if the cluster did not assign the ID.
 fn stored_ticket(metadata: &Metadata) -> Result<Option<JoinTicket>, NodeError> {
     let stored = metadata.roster().ticket.filter(|_| metadata.id_was_assigned());
     Ok(stored.map(|text| text.parse()).transpose()?)
@@ -280,8 +286,9 @@ fn without_secret(ticket: &JoinTicket, secret: Secret) -> Ticket {
     Ticket { cluster_id: ticket.cluster_id, members: ticket.members.clone(), secret }
 }
 
-/// Completes a pending change of node ID, if there is one. A new ID from the cluster is first recorded in an admission file, and
-/// this function then switches the data directory over to that ID. The directory must be locked. This function blocks.
+/// Completes a pending change of node ID, if there is one. A new ID from the cluster is first recorded in an
+/// admission file, and this function then switches the data directory over to that ID. The directory must be
+/// locked. This function blocks.
 pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), NodeError> {
     let own_cluster = || Metadata::read_only(dir).ok()??.cluster_id();
     let text = |Ticket { cluster_id, mut members, secret }: Ticket<JoinSecret>| {
@@ -292,9 +299,10 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// Runs `change` on a blocking thread, to write or remove marker files in the data directory. A marker file records that the
-/// directory's data has diverged from the cluster's, or that the directory is a copy of another node's. A failure is only
-/// logged, because the change is tried again when the leader next answers this node.
+/// Runs `change` on a blocking thread, to write or remove marker files in the data directory. A marker file
+/// records that the directory's data has diverged from the cluster's, or that the directory is a copy of
+/// another node's. A failure is only logged, because the change is tried again when the leader next answers
+/// this node.
 async fn change_markers(change: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
     if let Err(error) = blocking(change).await {
         tracing::warn!("{error}");

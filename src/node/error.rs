@@ -75,7 +75,8 @@ pub enum NodeError {
     /// A peer's ticket in the configuration is invalid.
     #[error("invalid peer in the configuration: {0}")]
     Ticket(#[from] ParseTicketError),
-    /// An entry of `peers` conflicts with the address book, which holds the IDs and keys of the nodes that this node already knows.
+    /// An entry of `peers` conflicts with the address book, which holds the IDs and keys of the nodes that
+    /// this node already knows.
     #[error("invalid peer in the configuration: {0}")]
     Declare(#[from] DeclareError),
     /// A new node has no `node_id`, and cannot take its ID from `peers`, because no entry there has its key.
@@ -141,14 +142,15 @@ pub enum NodeError {
     /// The node cannot bind `iroh_addr`, its UDP address for connections between nodes.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// `initial_cluster` is set, but the data directory already has a node ID, and belongs to no cluster. An earlier start
-    /// without `initial_cluster` stored that ID.
+    /// `initial_cluster` is set, but the data directory already has a node ID, and belongs to no cluster. An
+    /// earlier start without `initial_cluster` stored that ID.
     #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]
     UnusedId {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The data directory has a log or a state, but no metadata file to say which node and cluster they belong to.
+    /// The data directory has a log or a state, but no metadata file to say which node and cluster they
+    /// belong to.
     #[error(
         "{} is missing, although this directory holds {holds}, so it is unknown which node the data belongs to. {}",
         path.display(), what_to_do(disk::parent(path))
@@ -167,8 +169,8 @@ pub enum NodeError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The node belongs to a cluster, but its Raft log is missing. The log also held the node's votes, so the node must not vote
-    /// again.
+    /// The node belongs to a cluster, but its Raft log is missing. The log also held the node's votes, so the
+    /// node must not vote again.
     #[error(
         "{path} is missing, although this directory belongs to a cluster. Without its log and votes the node must not vote again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, move the directory aside, and start the node with `--join TICKET` and without node_id"
     )]
@@ -201,7 +203,8 @@ pub enum NodeError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The state database is too far behind the Raft log to catch up: entries that it has not applied are already purged from the log.
+    /// The state database is too far behind the Raft log to catch up: entries that it has not applied are
+    /// already purged from the log.
     #[error(
         "the state in {} {}, but the log is purged up to entry {purged}: state.redb was lost or replaced. Run `{}`, which rebuilds it if a snapshot covers the purged entries",
         dir.display(), applied.map_or("is empty".to_owned(), |applied| format!("ends at entry {applied}")),
@@ -263,9 +266,9 @@ pub enum NodeError {
     /// The process must restart by executing its binary again. The text gives the reason.
     #[error("{0}, so it must start again")]
     Restart(&'static str),
-    /// The node failed in a way that corrupt data could explain. The process must restart by executing its binary again, and
-    /// then check the data directory for corruption. The text describes the failure, and reaches the restarted process as
-    /// [`crate::ProcessContext::failure`].
+    /// The node failed in a way that corrupt data could explain. The process must restart by executing its
+    /// binary again, and then check the data directory for corruption. The text describes the failure, and
+    /// reaches the restarted process as [`crate::ProcessContext::failure`].
     #[error("{0}")]
     Examine(String),
     /// A supervised task failed while the node ran.
@@ -291,9 +294,9 @@ impl NodeError {
         }
     }
 
-    /// Whether corrupt or missing files in `dir` may have caused this error. If so, the node should try to heal: to repair its
-    /// data or rejoin the cluster automatically. Returns false if the data belongs to another cluster or comes from release
-    /// 0.1.0, because such data is never healed.
+    /// Whether corrupt or missing files in `dir` may have caused this error. If so, the node should try to
+    /// heal: to repair its data or rejoin the cluster automatically. Returns false if the data belongs to
+    /// another cluster or comes from release 0.1.0, because such data is never healed.
     pub(super) fn may_be_corruption(&self, dir: &Path) -> bool {
         match self {
             Self::Metadata(error) => {
@@ -303,8 +306,8 @@ impl NodeError {
                 )
             }
             Self::Log(OpenLogError::Disk(found)) => found.is_corruption(),
-            // A migration error can also mean corrupt metadata, because the migration reads the metadata first. But if
-            // `raft.redb` exists, the data is from release 0.1.0, which is never healed.
+            // A migration error can also mean corrupt metadata, because the migration reads the metadata
+            // first. But if `raft.redb` exists, the data is from release 0.1.0, which is never healed.
             Self::Migration(_) => !dir.join("raft.redb").exists(),
             Self::MetadataMissing { .. }
             | Self::LogMissing { .. }

@@ -1,5 +1,5 @@
-//! Runs a node that uses Hiqlite, a replicated SQLite database, as its backend. The node serves the usual HTTP API, but uses
-//! neither iroh nor Aspen's Raft.
+//! Runs a node that uses Hiqlite, a replicated SQLite database, as its backend. The node serves the usual
+//! HTTP API, but uses neither iroh nor Aspen's Raft.
 //!
 //! # Invariants
 //!
@@ -43,29 +43,31 @@ use crate::reload;
 use crate::startup::resources::{configured_access, listen_for_clients, listen_for_metrics, load_tls};
 use crate::tasks::Tasks;
 
-/// The size of one file of Hiqlite's log. An entry must fit into one file, and consists of a request and the SQL statement that
-/// wraps it.
+/// The size of one file of Hiqlite's log. An entry must fit into one file, and consists of a request and the
+/// SQL statement that wraps it.
 const WAL_BYTES: u32 = 8 * 1024 * 1024;
 
 /// Applied entries after which Hiqlite makes a snapshot.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 10_000;
 
-/// The Raft heartbeat interval of a Hiqlite node that is embedded in this process. It is also Hiqlite's timeout for an append
-/// request, however large the request is.
+/// The Raft heartbeat interval of a Hiqlite node that is embedded in this process. It is also Hiqlite's
+/// timeout for an append request, however large the request is.
 const HEARTBEAT_INTERVAL_MS: u64 = 500;
 
-/// The minimum and maximum election timeout of an embedded Hiqlite node on a local network. Before a follower starts an
-/// election, it waits for the maximum plus its own timeout from this range. That wait is longer than three heartbeat intervals.
+/// The minimum and maximum election timeout of an embedded Hiqlite node on a local network. Before a follower
+/// starts an election, it waits for the maximum plus its own timeout from this range. That wait is longer
+/// than three heartbeat intervals.
 const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (600, 1_200);
 
-/// The minimum and maximum election timeout of embedded nodes at different sites. These are Hiqlite's defaults.
+/// The minimum and maximum election timeout of embedded nodes at different sites. These are Hiqlite's
+/// defaults.
 const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (1_500, 3_000);
 
 /// The interval at which this process refreshes its cached status of the Hiqlite cluster.
 const POLL_INTERVAL_MS: u64 = 500;
 
-/// The timeout for shutting down an embedded Hiqlite node. It is long because Hiqlite deliberately waits ten seconds during
-/// shutdown, so that clients switch to other nodes.
+/// The timeout for shutting down an embedded Hiqlite node. It is long because Hiqlite deliberately waits ten
+/// seconds during shutdown, so that clients switch to other nodes.
 const SHUTDOWN_TIMEOUT_MS: u64 = 21_000;
 
 const _: () = assert!(limits::REQUEST_MAX_BYTES * 2 < WAL_BYTES as usize);
@@ -75,13 +77,13 @@ const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
 const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.1 < ELECTION_WAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= QUORUM_LOST_AFTER_MS);
 
-/// A placeholder node ID that no real node has. While a node waits to be added to a cluster, its Hiqlite configuration lists its
-/// own address a second time under this ID. Hiqlite's join loop pauses only if another node is listed, and would otherwise spin.
-/// See [`node_config`].
+/// A placeholder node ID that no real node has. While a node waits to be added to a cluster, its Hiqlite
+/// configuration lists its own address a second time under this ID. Hiqlite's join loop pauses only if
+/// another node is listed, and would otherwise spin. See [`node_config`].
 const ECHO_ID: u64 = u64::MAX;
 
-/// The text that the API returns as this node's ticket if the process is only a client of a Hiqlite cluster. A real ticket holds
-/// the ID and addresses needed to add a node as a member.
+/// The text that the API returns as this node's ticket if the process is only a client of a Hiqlite cluster.
+/// A real ticket holds the ID and addresses needed to add a node as a member.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
 /// Runs a node on Hiqlite until `stop` is asked for or a task fails permanently.
@@ -180,8 +182,8 @@ pub(super) async fn run(
     }
     systemd::stopping();
     http_stop.cancel();
-    // Drain the in-flight client requests while Hiqlite shuts down. Both can run at once, because Hiqlite keeps serving during
-    // most of its shutdown.
+    // Drain the in-flight client requests while Hiqlite shuts down. Both can run at once, because Hiqlite
+    // keeps serving during most of its shutdown.
     let drain = tokio::time::timeout(stop_timeout(), drained.cancelled());
     let (in_flight, ()) = tokio::join!(drain, shut_down(&link));
     if in_flight.is_err() {
@@ -195,8 +197,8 @@ pub(super) async fn run(
     }
 }
 
-/// Checks that a Hiqlite node can start, without changing anything. It fails if the data directory is unsuitable, or if Hiqlite
-/// needs the system's CA certificates and they cannot be loaded.
+/// Checks that a Hiqlite node can start, without changing anything. It fails if the data directory is
+/// unsuitable, or if Hiqlite needs the system's CA certificates and they cannot be loaded.
 pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     let home = config.data_dir.join(HIQLITE_DIR);
     refuse_other_backend(&config.data_dir, &home, config.hiqlite.mode)?;
@@ -210,8 +212,8 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     };
     let (purpose, alternative) = match tls {
         HiqliteTls::Verified => ("hiqlite.tls = \"verified\" needs them", ""),
-        // To join a cluster, Hiqlite uses an HTTP client that loads the system's CA certificates even without TLS, and panics if
-        // there are none.
+        // To join a cluster, Hiqlite uses an HTTP client that loads the system's CA certificates even without
+        // TLS, and panics if there are none.
         HiqliteTls::Off if joins => (
             "Hiqlite needs them to join a cluster with hiqlite.tls = \"off\"",
             ", or set hiqlite.tls = \"self-signed\" on all nodes",
@@ -230,8 +232,8 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     })
 }
 
-/// Refuses a data directory that holds another backend's data. Otherwise the two backends would keep separate data in it, and
-/// each would acknowledge writes that the other never saw.
+/// Refuses a data directory that holds another backend's data. Otherwise the two backends would keep separate
+/// data in it, and each would acknowledge writes that the other never saw.
 fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<(), NodeError> {
     let other = [LOG_DIR, STATE_FILE, METADATA_FILE].into_iter().find(|name| dir.join(name).exists());
     if let Some(holds) = other {
@@ -249,8 +251,8 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
 
 /// Returns whether and when this node may bootstrap a cluster. Only node 1 may.
 ///
-/// For node 1, this also returns a `Notify` that the caller must wait on before it starts Hiqlite. The `Notify` fires at once if
-/// `bootstraps_now` is true, and otherwise when an operator runs `aspen init`.
+/// For node 1, this also returns a `Notify` that the caller must wait on before it starts Hiqlite. The
+/// `Notify` fires at once if `bootstraps_now` is true, and otherwise when an operator runs `aspen init`.
 fn bootstrap_policy(
     config: &Config,
     node_id: NodeId,
@@ -267,8 +269,8 @@ fn bootstrap_policy(
     (BootstrapPolicy::OnInit(may_bootstrap.clone()), Some(may_bootstrap))
 }
 
-/// Whether node 1 starts Hiqlite without waiting for `aspen init`. It does if the `bootstrap` setting is `auto`, or if Hiqlite
-/// has been started in this data directory before.
+/// Whether node 1 starts Hiqlite without waiting for `aspen init`. It does if the `bootstrap` setting is
+/// `auto`, or if Hiqlite has been started in this data directory before.
 fn bootstraps_now(config: &Config, membership: &Membership) -> bool {
     config.bootstrap == Bootstrap::Auto || membership.is_known
 }
@@ -303,9 +305,10 @@ fn node_config(
         |id: u64| Node { id, addr_raft: ticket.raft_addr.to_string(), addr_api: ticket.api_addr.to_string() };
     let mut nodes = vec![own(ticket.node_id.0)];
     if ticket.node_id != NodeId(1) && !membership.is_still_member() {
-        // Keep Hiqlite's join loop from spinning while this node waits to be added. The loop polls the other entries of `nodes`,
-        // and pauses only if there are any. So list this node's own address again under a second ID. The leader is not listed,
-        // because the node must not add itself: only the leader decides who joins.
+        // Keep Hiqlite's join loop from spinning while this node waits to be added. The loop polls the other
+        // entries of `nodes`, and pauses only if there are any. So list this node's own address again under a
+        // second ID. The leader is not listed, because the node must not add itself: only the leader decides
+        // who joins.
         nodes.push(own(ECHO_ID));
     }
     let tls = (tls != HiqliteTls::Off).then_some(hiqlite::tls::ServerTlsConfig::TlsAutoCertificates);
@@ -335,7 +338,8 @@ fn node_config(
 ///
 /// - A follower waits for the maximum election timeout, and then for its own timeout.
 /// - The follower checks its timer only once every 1.5 heartbeat intervals.
-/// - Clients of the old leader must find the new one. They try five times, a second apart, and then every five seconds.
+/// - Clients of the old leader must find the new one. They try five times, a second apart, and then every
+///   five seconds.
 fn raft_config(profile: NetworkProfile) -> RaftConfig {
     let (election_timeout_min, election_timeout_max) = match profile {
         NetworkProfile::Lan => ELECTION_LAN_TIMEOUT_MS,
@@ -354,8 +358,8 @@ fn listen_ip(ip: std::net::IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
 
-/// Starts a Hiqlite node in this process, and then refreshes the cluster status in `link` until `stop` is cancelled. If
-/// `may_bootstrap` is given, the start waits until it is notified.
+/// Starts a Hiqlite node in this process, and then refreshes the cluster status in `link` until `stop` is
+/// cancelled. If `may_bootstrap` is given, the start waits until it is notified.
 async fn embedded(
     settings: NodeConfig,
     link: Arc<Link>,
@@ -372,7 +376,8 @@ async fn embedded(
     if !membership.is_known {
         membership.claim(ticket)?;
     }
-    // Start Hiqlite in a task of its own. Hiqlite panics on unexpected conditions, and the task turns such a panic into an error.
+    // Start Hiqlite in a task of its own. Hiqlite panics on unexpected conditions, and the task turns such a
+    // panic into an error.
     let starting = tokio::spawn(hiqlite::start_node(settings));
     let abort = starting.abort_handle();
     let Some(started) = stop.run_until_cancelled(starting).await else {
@@ -417,8 +422,8 @@ struct RemoteClient {
 }
 
 impl RemoteClient {
-    /// Polls the remote cluster's status and stores it in `link`, until `stop` is cancelled. Once the cluster has a leader, this
-    /// also connects a Hiqlite client to it.
+    /// Polls the remote cluster's status and stores it in `link`, until `stop` is cancelled. Once the cluster
+    /// has a leader, this also connects a Hiqlite client to it.
     async fn follow(self, link: Arc<Link>, stop: CancellationToken) -> TaskResult {
         let mut ticks = ticks();
         let mut connecting = None;
@@ -436,7 +441,8 @@ impl RemoteClient {
                 tracing::debug!("the Hiqlite cluster does not respond: {reason}");
             }
             link.saw(view);
-            // Connect only if the cluster has a leader. Without one, Hiqlite's client would wait forever and report nothing.
+            // Connect only if the cluster has a leader. Without one, Hiqlite's client would wait forever and
+            // report nothing.
             if is_there && connecting.is_none() {
                 connecting = Some(tokio::spawn(self.connect(link.clone())));
             }
@@ -446,8 +452,8 @@ impl RemoteClient {
         }
     }
 
-    /// Asks every configured node for its view of the cluster, and returns the most current one. A view that has a leader is
-    /// preferred, and then the higher term. Fails if no node answers.
+    /// Asks every configured node for its view of the cluster, and returns the most current one. A view that
+    /// has a leader is preferred, and then the higher term. Fails if no node answers.
     async fn newest_view(&self) -> Result<View, String> {
         let limit = Duration::from_millis(PING_TIMEOUT_MS);
         let asked = self.nodes.iter().map(|addr| self.management.view(addr, limit));
@@ -511,8 +517,8 @@ fn banner(
     }
 }
 
-/// A stub `NodeAgents` for the Hiqlite backend: it lists no nodes and refuses all requests. Agents answer requests to inspect or
-/// operate a node, and exist only with the Raft backend.
+/// A stub `NodeAgents` for the Hiqlite backend: it lists no nodes and refuses all requests. Agents answer
+/// requests to inspect or operate a node, and exist only with the Raft backend.
 struct NoAgents;
 
 #[async_trait]
@@ -530,8 +536,8 @@ impl NodeAgents for NoAgents {
     }
 }
 
-/// The `PeerExchange` of the Hiqlite backend. It returns this node's ticket and parses those of other nodes. A ticket is a
-/// string with an embedded Hiqlite node's ID and addresses.
+/// The `PeerExchange` of the Hiqlite backend. It returns this node's ticket and parses those of other nodes.
+/// A ticket is a string with an embedded Hiqlite node's ID and addresses.
 struct Tickets {
     own: String,
 }
@@ -554,8 +560,8 @@ impl PeerExchange for Tickets {
     }
 
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)> {
-        // The Hiqlite backend has no join tickets. Return a placeholder anyway, so that the request for one reaches
-        // `HiqliteCluster`, which refuses it with an explanation.
+        // The Hiqlite backend has no join tickets. Return a placeholder anyway, so that the request for one
+        // reaches `HiqliteCluster`, which refuses it with an explanation.
         Some((String::new(), SecretHash([0; 32])))
     }
 

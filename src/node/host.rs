@@ -1,5 +1,5 @@
-//! Gives the node's agent access to this process's settings, logs, metrics and files. The agent is the component that answers
-//! requests to inspect or operate this node.
+//! Gives the node's agent access to this process's settings, logs, metrics and files. The agent is the
+//! component that answers requests to inspect or operate this node.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -25,13 +25,14 @@ use crate::declaration::MemberSettings;
 use crate::logging::{LogControl, TelemetryError};
 use crate::metrics::Metrics;
 
-/// The most files that a support bundle (a diagnostic report) lists from the data directory. A data directory has about ten.
+/// The most files that a support bundle (a diagnostic report) lists from the data directory. A data directory
+/// has about ten.
 const FILES_MAX_COUNT: usize = 1_000;
 
 const _: () = assert!(RECENT_PROBLEMS_MAX_COUNT * RECENT_PROBLEM_MAX_BYTES * 8 <= ANSWER_MAX_BYTES / 2);
 
-/// Lets the node's agent, which answers operators' requests, read this process's settings, logs, metrics and file list, and
-/// change its log filter.
+/// Lets the node's agent, which answers operators' requests, read this process's settings, logs, metrics and
+/// file list, and change its log filter.
 pub(super) struct ProcessHost {
     pub logs: LogControl,
     /// The settings that were loaded at startup, or by the last successful reload.
@@ -42,10 +43,11 @@ pub(super) struct ProcessHost {
     pub auto_tls: bool,
     pub metrics: Metrics,
     pub data_dir: PathBuf,
-    /// Allows only one listing of the data directory at a time, so that a hanging disk blocks at most one thread. The listing
-    /// thread holds this lock.
+    /// Allows only one listing of the data directory at a time, so that a hanging disk blocks at most one
+    /// thread. The listing thread holds this lock.
     pub listing: Arc<tokio::sync::Mutex<()>>,
-    /// Cancelled when the node begins to shut down, before it transfers leadership and finishes its in-flight requests.
+    /// Cancelled when the node begins to shut down, before it transfers leadership and finishes its in-flight
+    /// requests.
     pub asked_to_stop: CancellationToken,
     pub turn: watch::Receiver<Option<RestartTurn>>,
 }
@@ -135,8 +137,8 @@ async fn list_within<T: Send + 'static>(
     tokio::time::timeout(limit, listed).await.unwrap_or_else(late)
 }
 
-/// Lists the files under `dir` recursively, with their sizes, sorted by name. It skips unreadable entries, and returns at most
-/// `FILES_MAX_COUNT` files.
+/// Lists the files under `dir` recursively, with their sizes, sorted by name. It skips unreadable entries,
+/// and returns at most `FILES_MAX_COUNT` files.
 fn files_in(dir: &Path) -> Vec<DataFile> {
     let mut files = Vec::new();
     let mut directories = vec![dir.to_owned()];

@@ -1,7 +1,7 @@
 //! Runs one Aspen node: starts its components in order, and stops them in reverse order.
 //!
-//! Nothing is opened until the configuration has been validated, and no port is opened until the data directory is locked. If a
-//! task fails permanently, the node exits with the reason.
+//! Nothing is opened until the configuration has been validated, and no port is opened until the data
+//! directory is locked. If a task fails permanently, the node exits with the reason.
 
 mod auto_tls;
 mod bootstrap;
@@ -87,25 +87,27 @@ pub struct ProcessContext {
     pub settings: Loaded,
     /// Reads the settings again when a reload is requested.
     pub source: SettingsSource,
-    /// The error that ended the previous run, if that was a [`NodeError::Examine`]: a failure that corrupt data may have caused.
-    /// After such an error the process re-executes its binary, and this start examines the data directory.
+    /// The error that ended the previous run, if that was a [`NodeError::Examine`]: a failure that corrupt
+    /// data may have caused. After such an error the process re-executes its binary, and this start examines
+    /// the data directory.
     pub failure: Option<String>,
 }
 
-/// Runs a node until `stop` is requested or a task fails permanently. `announce` is called with the startup banner once the
-/// node's ports are open.
+/// Runs a node until `stop` is requested or a task fails permanently. `announce` is called with the startup
+/// banner once the node's ports are open.
 ///
 /// # Errors
 ///
-/// [`NodeError`], if the node cannot start, fails, or must be restarted. Its message tells the operator what to do.
+/// [`NodeError`], if the node cannot start, fails, or must be restarted. Its message tells the operator what
+/// to do.
 pub fn run(
     context: ProcessContext,
     stop: Stop,
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     aspen_raft::ticks::align();
-    // Report the initial settings as applied, as if a reload had succeeded. This creates the gauge `aspen_reload_is_refused` and
-    // the reload result file, so that both exist before the first reload.
+    // Report the initial settings as applied, as if a reload had succeeded. This creates the gauge
+    // `aspen_reload_is_refused` and the reload result file, so that both exist before the first reload.
     context.source.finish();
     let readiness = Readiness::start(stop.asked.clone(), context.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
@@ -129,16 +131,16 @@ async fn run_on_raft(
     readiness: Readiness,
     announce: fn(&Banner),
 ) -> Result<(), NodeError> {
-    // Give the background tasks a cancellation token separate from `stop`. They must keep running after a stop request, while
-    // the node transfers leadership.
+    // Give the background tasks a cancellation token separate from `stop`. They must keep running after a
+    // stop request, while the node transfers leadership.
     let tasks_stop = CancellationToken::new();
     let tls_settings = Banner::tls_settings(&context.settings);
     let node = match (context.failure.is_some(), Node::start(context, &stop, tasks_stop.clone()).await) {
         (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
             return Err(error);
         }
-        // The process has already restarted once to examine its data directory, and the start still failed. Return `TaskFailed`,
-        // so that it does not restart and examine the directory again.
+        // The process has already restarted once to examine its data directory, and the start still failed.
+        // Return `TaskFailed`, so that it does not restart and examine the directory again.
         (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
         (_, Ok(node)) => node,
     };
@@ -153,8 +155,9 @@ async fn run_on_raft(
                 () = tasks_stop.cancelled() => {}
             }
         }
-        // If a task has failed or the node wants to restart, do not tell systemd that the node is stopping. The process may
-        // re-execute its binary and keep running, but after that notification systemd would end the unit.
+        // If a task has failed or the node wants to restart, do not tell systemd that the node is stopping.
+        // The process may re-execute its binary and keep running, but after that notification systemd would
+        // end the unit.
         () = tasks_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
@@ -167,8 +170,8 @@ struct Node {
     running: StartedServices,
     api: Arc<ApiState>,
     turn: watch::Sender<Option<RestartTurn>>,
-    /// Checks that the data directory still exists. It is `None` for an in-memory node, which loses no data if the directory is
-    /// removed.
+    /// Checks that the data directory still exists. It is `None` for an in-memory node, which loses no data
+    /// if the directory is removed.
     presence: Option<Presence>,
     supervision: Supervision,
     scrubber: Scrubber,
@@ -231,7 +234,8 @@ impl Node {
         let running = startup::services::start(&resources, &started, &supervision, host).await?;
         let StartedServices { services, cluster, .. } = &running;
 
-        // Give the client port its own stop token, so that it can stop first, while the tasks that answer its requests still run.
+        // Give the client port its own stop token, so that it can stop first, while the tasks that answer its
+        // requests still run.
         let http_stop = stop.child_token();
         let drained = CancellationToken::new();
         let tasks = Tasks { supervision: &supervision, stop: &stop, http_stop: &http_stop };
@@ -278,8 +282,8 @@ impl Node {
             tasks.once("founder", &started, bootstrap::auto::warn_once_there_are_others);
             bootstrap_if_new(&started.raft, metadata, cluster).await?;
         }
-        // Start serving clients last, so that no request is refused just because the cluster was not bootstrapped yet. Clients
-        // that connected earlier have been waiting in the listen backlog.
+        // Start serving clients last, so that no request is refused just because the cluster was not
+        // bootstrapped yet. Clients that connected earlier have been waiting in the listen backlog.
         tasks.http(port, listeners.metrics, Api::new(api.clone()), drained.clone());
         let api = Arc::new(api);
         Ok(Self {
@@ -296,8 +300,9 @@ impl Node {
         })
     }
 
-    /// Waits until the node should begin to shut down, and then cancels `stop.now`. If a restart was requested rather than a
-    /// plain stop, this first waits for the node's turn, so that voters restart one at a time.
+    /// Waits until the node should begin to shut down, and then cancels `stop.now`. If a restart was
+    /// requested rather than a plain stop, this first waits for the node's turn, so that voters restart one
+    /// at a time.
     async fn await_stop(&self, stop: &Stop) {
         stop.asked.cancelled().await;
         let findings = &self.running.services.replica.findings;
@@ -336,7 +341,8 @@ impl Node {
         self.resources.endpoint.close().await;
         match self.supervision.failure() {
             Some(reason) => {
-                // If the data directory has disappeared, report that as the cause, whichever task failed first.
+                // If the data directory has disappeared, report that as the cause, whichever task failed
+                // first.
                 self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
                 match self.scrubber.damage().now_or_never() {
                     Some(found) if found.is_corruption() => Err(NodeError::Corrupt(reason.to_owned())),
@@ -359,7 +365,8 @@ pub(crate) async fn bootstrap_if_new(
     metadata: &Metadata,
     cluster: &RaftCluster,
 ) -> Result<(), NodeError> {
-    // Ask Raft itself whether it is initialized, because right after a start its metrics do not show that yet.
+    // Ask Raft itself whether it is initialized, because right after a start its metrics do not show that
+    // yet.
     let is_new = !raft.is_initialized().await.map_err(RaftStartError::from)?;
     if is_new && metadata.peers().is_empty() {
         cluster.init().await.map_err(NodeError::Bootstrap)?;

@@ -1,5 +1,5 @@
-//! Finds the machines that the settings list, but that this node does not know as cluster members. If this node's data directory
-//! was rolled back to an older copy, they may be members that it has forgotten.
+//! Finds the machines that the settings list, but that this node does not know as cluster members. If this
+//! node's data directory was rolled back to an older copy, they may be members that it has forgotten.
 
 use aspen_membership::bootstrap::by_name::{Affiliation, Reached};
 use aspen_model::NodeInfo;
@@ -25,7 +25,8 @@ pub(crate) fn machines(
         let is_other = |key| key != metadata.public_key() && !members.contains_key(&key);
         let by_key = settings.peers.iter().filter(|peer| is_other(peer.info.public_key));
         let by_key = by_key.map(|peer| {
-            // Prefer the address book's entry for the peer, because it has the addresses that the peer's host names resolve to.
+            // Prefer the address book's entry for the peer, because it has the addresses that the peer's host
+            // names resolve to.
             let known = dialer.book().admitted(&peer.info.public_key).and_then(|id| dialer.book().lookup(id));
             ready(Some(vec![known.unwrap_or_else(|| peer.clone()).info])).boxed()
         });

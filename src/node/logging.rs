@@ -1,7 +1,7 @@
 //! Sets up logging: to the journal under systemd, and otherwise as text or JSON on stderr.
 //!
-//! Logs must never go to stdout, which is reserved for output such as that of `--print-config`. An idle node must log nothing,
-//! so libraries log only at `warn` by default.
+//! Logs must never go to stdout, which is reserved for output such as that of `--print-config`. An idle node
+//! must log nothing, so libraries log only at `warn` by default.
 
 mod escaped;
 mod journal;
@@ -30,8 +30,8 @@ use self::recent::RecentProblems;
 use self::writer::Writer;
 pub use self::writer::flush;
 
-/// The default log filter. It passes all of Aspen's messages that an operator should see, but only warnings and errors from
-/// libraries. Some noisy libraries are restricted further:
+/// The default log filter. It passes all of Aspen's messages that an operator should see, but only warnings
+/// and errors from libraries. Some noisy libraries are restricted further:
 ///
 /// - openraft warns repeatedly of each lost connection, which the transport has already logged.
 /// - `openraft::raft` logs errors that it also returns, even during an orderly stop.
@@ -45,7 +45,8 @@ pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// To systemd's journal with structured fields, if stderr is connected to the journal. Otherwise as text on stderr.
+    /// To systemd's journal with structured fields, if stderr is connected to the journal. Otherwise as text
+    /// on stderr.
     Auto,
     /// As text on stderr.
     Text,
@@ -74,7 +75,8 @@ pub enum TelemetryError {
     Reload(#[from] reload::Error),
 }
 
-/// A handle with which the log filter can be changed while the node runs. It also keeps the most recent warnings and errors.
+/// A handle with which the log filter can be changed while the node runs. It also keeps the most recent
+/// warnings and errors.
 #[derive(Clone, Debug)]
 pub struct LogControl {
     handle: reload::Handle<EnvFilter, Registry>,
@@ -119,8 +121,8 @@ impl LogControl {
         Ok((filter, before))
     }
 
-    /// Activates `filter`, and makes it the configured filter, to which `set_filter(None)` returns. Returns the filter that was
-    /// active before.
+    /// Activates `filter`, and makes it the configured filter, to which `set_filter(None)` returns. Returns
+    /// the filter that was active before.
     ///
     /// # Errors
     ///
@@ -131,8 +133,8 @@ impl LogControl {
         Ok(before)
     }
 
-    /// Adds this node ID and Raft term as fields to every later log line in systemd's journal. Does nothing if logs do not go to
-    /// the journal.
+    /// Adds this node ID and Raft term as fields to every later log line in systemd's journal. Does nothing
+    /// if logs do not go to the journal.
     pub fn name_node(&self, node_id: u64, term: u64) {
         if let Some(journal) = &self.journal {
             journal.name_node(node_id, term);
@@ -149,7 +151,8 @@ impl LogControl {
     }
 }
 
-/// Parses a filter, such as `info,aspen_transport=debug`. The filter may name modules by the paths that they had in earlier releases.
+/// Parses a filter, such as `info,aspen_transport=debug`. The filter may name modules by the paths that they
+/// had in earlier releases.
 ///
 /// # Errors
 /// [`ParseError`], which names the invalid part.
@@ -159,11 +162,11 @@ pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::builder().parse(directives.join(","))
 }
 
-/// Returns the directives from [`DEFAULT_FILTER`] that keep libraries quiet, to be appended to `filter`. Without them, a global
-/// level of `info` would log every step of each election.
+/// Returns the directives from [`DEFAULT_FILTER`] that keep libraries quiet, to be appended to `filter`.
+/// Without them, a global level of `info` would log every step of each election.
 ///
-/// Directives are returned only if `filter` sets a global level of `error`, `warn` or `info`. Libraries that `filter` names
-/// itself are left out.
+/// Directives are returned only if `filter` sets a global level of `error`, `warn` or `info`. Libraries that
+/// `filter` names itself are left out.
 fn library_defaults(filter: &str) -> Vec<&'static str> {
     let directives = || filter.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let bare_level = directives().filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
@@ -190,12 +193,13 @@ fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
         .map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
 }
 
-/// Sets up logging for the process. `journal_stream` is `$JOURNAL_STREAM`, in which systemd names the stream that it connected
-/// to stderr.
+/// Sets up logging for the process. `journal_stream` is `$JOURNAL_STREAM`, in which systemd names the stream
+/// that it connected to stderr.
 ///
 /// # Errors
 ///
-/// [`TelemetryError`], if the filter is invalid, the logging thread cannot be started, or logging is already set up.
+/// [`TelemetryError`], if the filter is invalid, the logging thread cannot be started, or logging is already
+/// set up.
 pub fn init(
     format: LogFormat,
     filter: &str,
@@ -213,8 +217,8 @@ type Filter = reload::Layer<EnvFilter, Registry>;
 type Filtered = Layered<Filter, Registry>;
 type Output = Box<dyn Layer<Filtered> + Send + Sync>;
 
-/// Builds the tracing subscriber. The filter and each output are separate layers, for speed. If they were combined into one
-/// layer, the filter would be evaluated at every log statement of every library.
+/// Builds the tracing subscriber. The filter and each output are separate layers, for speed. If they were
+/// combined into one layer, the filter would be evaluated at every log statement of every library.
 fn subscriber(
     filter: Filter,
     output: Output,
@@ -223,16 +227,17 @@ fn subscriber(
     tracing_subscriber::registry().with(filter).with(output).with(problems).with(filter_fn(has_no_password))
 }
 
-/// A log filter that drops the debug and trace lines of iroh's TLS client, by returning false for them. Those lines show iroh's
-/// request to the node's own gateway proxy, which includes the gateway's password. A filter directive would not be enough,
-/// because a more specific directive could override it.
+/// A log filter that drops the debug and trace lines of iroh's TLS client, by returning false for them. Those
+/// lines show iroh's request to the node's own gateway proxy, which includes the gateway's password. A filter
+/// directive would not be enough, because a more specific directive could override it.
 fn has_no_password(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "iroh_relay::client::tls" || *metadata.level() < Level::DEBUG
 }
 
 fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output, Option<Journal>)> {
     let writer = Writer::start()?;
-    // Fall back to text if the journal's socket cannot be opened, as in some sandboxes. Text on stderr still reaches the journal.
+    // Fall back to text if the journal's socket cannot be opened, as in some sandboxes. Text on stderr still
+    // reaches the journal.
     if format == LogFormat::Auto
         && journal_stream.is_some_and(leads_to_stderr)
         && let Ok(journal) = Journal::open(writer.clone())
@@ -249,13 +254,15 @@ fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output
     Ok((output, None))
 }
 
-/// Whether stderr is still the journal stream that systemd named in `journal_stream`. It is not if stderr has been redirected since.
+/// Whether stderr is still the journal stream that systemd named in `journal_stream`. It is not if stderr has
+/// been redirected since.
 fn leads_to_stderr(journal_stream: &str) -> bool {
     let Ok(stderr) = io::stderr().as_fd().try_clone_to_owned() else { return false };
     File::from(stderr).metadata().is_ok_and(|metadata| names(journal_stream, metadata.dev(), metadata.ino()))
 }
 
-/// Whether `journal_stream`, which has the form `device:inode`, refers to the file with this device and inode.
+/// Whether `journal_stream`, which has the form `device:inode`, refers to the file with this device and
+/// inode.
 fn names(journal_stream: &str, device: u64, inode: u64) -> bool {
     journal_stream
         .split_once(':')

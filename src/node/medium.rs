@@ -1,13 +1,15 @@
-//! Selects where a node keeps its metadata, log and state: in its data directory, or in memory. The two differ only in their
-//! implementation of [`Disk`].
+//! Selects where a node keeps its metadata, log and state: in its data directory, or in memory. The two
+//! differ only in their implementation of [`Disk`].
 //!
-//! An in-memory node still keeps a few files in its data directory, such as its lock, its secret key, its ticket, and the
-//! [`Record`] of its earlier runs.
+//! An in-memory node still keeps a few files in its data directory, such as its lock, its secret key, its
+//! ticket, and the [`Record`] of its earlier runs.
 //!
 //! # Invariants
 //!
-//! - An in-memory node never changes the metadata, log or state that an on-disk node has stored in the same directory.
-//! - A node may reuse an ID that has been in a cluster with other members only if it still has that ID's Raft log and votes.
+//! - An in-memory node never changes the metadata, log or state that an on-disk node has stored in the same
+//!   directory.
+//! - A node may reuse an ID that has been in a cluster with other members only if it still has that ID's Raft
+//!   log and votes.
 
 mod record;
 
@@ -30,8 +32,9 @@ use crate::config::{Config, Storage};
 use crate::memory;
 use crate::os::statvfs;
 
-/// The pause between two reads of the process's memory limit. The limit is read repeatedly, because an operator can raise it
-/// while the node runs, and restarting an in-memory node to apply it would lose the data.
+/// The pause between two reads of the process's memory limit. The limit is read repeatedly, because an
+/// operator can raise it while the node runs, and restarting an in-memory node to apply it would lose the
+/// data.
 const LIMIT_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Why a node cannot start with its `storage` setting, which selects disk or memory.
@@ -43,8 +46,8 @@ pub enum MediumError {
     /// The metadata that an earlier on-disk run left in the data directory cannot be read.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// The node must not reuse its ID: it ran in memory in a cluster with other members, and lost its Raft log and votes when it
-    /// exited.
+    /// The node must not reuse its ID: it ran in memory in a cluster with other members, and lost its Raft
+    /// log and votes when it exited.
     #[error(
         "node {node_id} ran with storage = \"memory\" in a cluster with other members, and has lost its log and its votes, so it must not start under this ID again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, then start this node with `--join TICKET` and without node_id. If that cluster no longer exists, delete {} instead",
         record.display()
@@ -55,8 +58,8 @@ pub enum MediumError {
         /// The file that records that this ID ran in memory.
         record: PathBuf,
     },
-    /// The node is configured to run in memory, but would reuse the ID of an earlier on-disk run that had peers. It would then
-    /// run without that ID's Raft log and votes, which are in the data directory.
+    /// The node is configured to run in memory, but would reuse the ID of an earlier on-disk run that had
+    /// peers. It would then run without that ID's Raft log and votes, which are in the data directory.
     #[error(
         "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would run without them, so it must not start under this ID. Start it with storage = \"redb\", or run `aspen member remove {node_id}` and `aspen ticket new` on another member and start this node with `--join TICKET` and without node_id. Nothing was changed",
         dir.display()
@@ -92,11 +95,11 @@ impl Medium {
         }
     }
 
-    /// Checks that the node may start with this storage (disk or memory), and then records in `dir` whether this run is in
-    /// memory. `dir` is the locked data directory. This function blocks.
+    /// Checks that the node may start with this storage (disk or memory), and then records in `dir` whether
+    /// this run is in memory. `dir` is the locked data directory. This function blocks.
     ///
-    /// The check fails if the node would reuse a node ID whose earlier Raft votes it no longer has. `joins` says whether the
-    /// node has a join ticket, with which it gets a new ID.
+    /// The check fails if the node would reuse a node ID whose earlier Raft votes it no longer has. `joins`
+    /// says whether the node has a join ticket, with which it gets a new ID.
     pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         self.check(config, dir, joins)?;
         let before = Record::read(dir)?;
@@ -120,13 +123,13 @@ impl Medium {
         let is_in_memory = matches!(self, Self::Memory(_));
         let needs_stored = is_in_memory || !before.former_ids.is_empty();
         let stored = if needs_stored { Metadata::read_only(dir)? } else { None };
-        // A node with neither `node_id` nor a join ticket also counts as reusing its former ID. It would otherwise bootstrap a
-        // second cluster at its old address.
+        // A node with neither `node_id` nor a join ticket also counts as reusing its former ID. It would
+        // otherwise bootstrap a second cluster at its old address.
         let is_reused = |node_id: &NodeId| config.node_id.map_or(!joins, |given| given == *node_id);
 
-        // Decide whether the data on disk has the node's latest Raft votes. The data is treated as outdated if it is from a
-        // single-node cluster, and the same ID also ran in memory with other members. That in-memory run may be the more recent
-        // one.
+        // Decide whether the data on disk has the node's latest Raft votes. The data is treated as outdated
+        // if it is from a single-node cluster, and the same ID also ran in memory with other members. That
+        // in-memory run may be the more recent one.
         let is_current = |stored: &Metadata| {
             let is_older = stored.peers().is_empty() && before.former_ids.contains(&stored.node_id());
             stored.cluster_id().is_some() && !is_older
@@ -161,7 +164,8 @@ impl Medium {
         self.disk().exists(path).unwrap_or(false)
     }
 
-    /// Returns a function that measures the free space for the node's files: on the file system of `dir`, or in memory.
+    /// Returns a function that measures the free space for the node's files: on the file system of `dir`, or
+    /// in memory.
     pub(super) fn probe(&self, dir: &Path) -> Probe {
         match self.clone() {
             Self::DataDir => statvfs::probe(dir),
@@ -170,9 +174,9 @@ impl Medium {
     }
 }
 
-/// The background task of an in-memory node. Until `stop` is cancelled, it keeps adjusting the capacity of `disk` to the
-/// process's memory limit. Once the cluster has other members, it also records the node's ID in the data directory, and fails if
-/// it cannot.
+/// The background task of an in-memory node. Until `stop` is cancelled, it keeps adjusting the capacity of
+/// `disk` to the process's memory limit. Once the cluster has other members, it also records the node's ID in
+/// the data directory, and fails if it cannot.
 pub(super) async fn watch(
     disk: Arc<MemoryDisk>,
     raft: RaftHandle,
@@ -192,11 +196,11 @@ async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
     }
 }
 
-/// Waits until the cluster has other members, and then records this in-memory node's ID in the data directory. The record keeps
-/// the node from restarting under that ID after it has lost its Raft votes.
+/// Waits until the cluster has other members, and then records this in-memory node's ID in the data
+/// directory. The record keeps the node from restarting under that ID after it has lost its Raft votes.
 ///
-/// If the node is killed before the record is durable, the other members still refuse it, as they refuse any node that has lost
-/// its disk.
+/// If the node is killed before the record is durable, the other members still refuse it, as they refuse any
+/// node that has lost its disk.
 async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut metrics = raft.server_metrics();
     while !metrics.borrow_watched().membership_config.nodes().any(|(member, _)| *member != node_id) {
@@ -213,11 +217,12 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-/// Refuses offline tools such as `verify`, `repair` and `recover` for an in-memory node that has no data on disk. Otherwise
-/// returns `locked`, the result of locking the data directory, unchanged.
+/// Refuses offline tools such as `verify`, `repair` and `recover` for an in-memory node that has no data on
+/// disk. Otherwise returns `locked`, the result of locking the data directory, unchanged.
 ///
-/// For a running in-memory node, the refusal also replaces the "directory in use" error, so that the operator is not told to
-/// stop that node. The data directory must be the working directory, and `name` is its path for the error message.
+/// For a running in-memory node, the refusal also replaces the "directory in use" error, so that the operator
+/// is not told to stop that node. The data directory must be the working directory, and `name` is its path
+/// for the error message.
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,

@@ -1,14 +1,15 @@
 //! The node's Prometheus metrics: the registry, and its rendering as text.
 //!
-//! Any module records metrics with the macros of the `metrics` crate, and [`catalog`] lists each metric's type and help text.
-//! This module must never open a socket: the HTTP API serves what [`Metrics::render`] returns.
+//! Any module records metrics with the macros of the `metrics` crate, and [`catalog`] lists each metric's
+//! type and help text. This module must never open a socket: the HTTP API serves what [`Metrics::render`]
+//! returns.
 //!
 //! # Invariants
 //!
-//! - [`Metrics::keep_sampling`] must run on every backend, because histogram samples pile up in memory until they are folded
-//!   into buckets.
-//! - The number of series is limited. Labels hold node IDs, operations, codes and a limited number of client names, never keys
-//!   or addresses. The series of a peer or a client are dropped once it is gone.
+//! - [`Metrics::keep_sampling`] must run on every backend, because histogram samples pile up in memory until
+//!   they are folded into buckets.
+//! - The number of series is limited. Labels hold node IDs, operations, codes and a limited number of client
+//!   names, never keys or addresses. The series of a peer or a client are dropped once it is gone.
 
 pub mod catalog;
 pub mod etcd_names;
@@ -27,8 +28,8 @@ use self::catalog::{Kind, Metric};
 use self::process::Process;
 use self::transient::Registries;
 
-/// The histogram buckets for durations, in seconds. They range from a local read to the longest request. For scale, a write on a
-/// fast disk takes about a millisecond.
+/// The histogram buckets for durations, in seconds. They range from a local read to the longest request. For
+/// scale, a write on a fast disk takes about a millisecond.
 pub const SECONDS_BUCKETS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
     10.0, 30.0,
@@ -41,7 +42,8 @@ pub const ENTRIES_BUCKETS: &[f64] =
 /// The default buckets of Prometheus, which etcd uses for gRPC.
 const GRPC_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The name prefix of the metrics of the transport, which carries the traffic between nodes. It must stay stable.
+/// The name prefix of the metrics of the transport, which carries the traffic between nodes. It must stay
+/// stable.
 const TRANSPORT: &str = "aspen_transport_";
 
 /// Why the metrics registry cannot be set up.
@@ -79,8 +81,8 @@ fn builder() -> Result<PrometheusBuilder, BuildError> {
     let named = |name: &str| Matcher::Full(name.to_owned());
     let doubling =
         |first: f64, count: i32| (0..count).map(|step| first * 2_f64.powi(step)).collect::<Vec<_>>();
-    // Histograms that are registered under etcd's names also get etcd's buckets. A matcher for a full name takes precedence over
-    // a matcher for a suffix.
+    // Histograms that are registered under etcd's names also get etcd's buckets. A matcher for a full name
+    // takes precedence over a matcher for a suffix.
     PrometheusBuilder::new()
         .set_buckets_for_metric(named("grpc_server_handling_seconds"), GRPC_BUCKETS)?
         .set_buckets_for_metric(named("etcd_network_peer_round_trip_time_seconds"), &doubling(0.000_1, 16))?
@@ -97,7 +99,8 @@ fn describe() {
             Kind::Histogram => ::metrics::describe_histogram!(name, help),
         }
         if kind == Kind::Counter && labels.is_empty() {
-            // Start each unlabelled counter at 0. Otherwise Prometheus would not see its first event as an increase.
+            // Start each unlabelled counter at 0. Otherwise Prometheus would not see its first event as an
+            // increase.
             ::metrics::counter!(name).increment(0);
         }
     }
@@ -143,8 +146,8 @@ impl Metrics {
         &self.load
     }
 
-    /// Loops forever. Every few seconds, it samples the client request load, and moves pending histogram samples into their
-    /// buckets. `watchers` must return the number of open watches.
+    /// Loops forever. Every few seconds, it samples the client request load, and moves pending histogram
+    /// samples into their buckets. `watchers` must return the number of open watches.
     pub async fn keep_sampling(&self, watchers: impl Fn() -> u64) -> ! {
         let mut since = Instant::now();
         loop {

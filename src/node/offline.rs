@@ -1,7 +1,9 @@
-//! `aspen-node verify`, `repair`, `recover` and `resume`: the commands that work on the data directory of a stopped node.
+//! `aspen-node verify`, `repair`, `recover` and `resume`: the commands that work on the data directory of a
+//! stopped node.
 //!
-//! All of them take the same lock as a running node, and run as the user who owns the directory (`offline/drop_privileges.rs`).
-//! The storage code does the work. This module describes the results, and the steps that are left to the operator.
+//! All of them take the same lock as a running node, and run as the user who owns the directory
+//! (`offline/drop_privileges.rs`). The storage code does the work. This module describes the results, and the
+//! steps that are left to the operator.
 
 mod advice;
 mod drop_privileges;
@@ -35,8 +37,8 @@ use super::data_dir::{self, DataDirError};
 pub struct Outcome {
     /// The text to print for the operator.
     pub text: String,
-    /// False if the command found a problem and did not fix it. After a dry run of `repair`, it is false only if the problem
-    /// cannot be repaired.
+    /// False if the command found a problem and did not fix it. After a dry run of `repair`, it is false only
+    /// if the problem cannot be repaired.
     pub is_healthy: bool,
 }
 
@@ -65,7 +67,8 @@ pub enum OfflineError {
     /// The data directory has an earlier release's format, and migrating it failed.
     #[error("{}: {source}", dir.display())]
     Migration { dir: PathBuf, source: Box<MigrationError> },
-    /// The file that records recoveries (`aspen-node recover`) of this node's cluster could not be read or written.
+    /// The file that records recoveries (`aspen-node recover`) of this node's cluster could not be read or
+    /// written.
     #[error("cannot update {}: {source}. Check the disk, then run this command again", dir.join(RECORD_FILE).display())]
     Record { dir: PathBuf, source: std::io::Error },
     /// The recovery was refused or failed.
@@ -93,7 +96,8 @@ impl From<DataDirError> for OfflineError {
     }
 }
 
-/// Checks the files of a stopped node's data directory for corruption. The outcome has the report, as JSON if `as_json` is set.
+/// Checks the files of a stopped node's data directory for corruption. The outcome has the report, as JSON if
+/// `as_json` is set.
 ///
 /// # Errors
 /// If the directory could not be checked. Corruption is reported in the outcome instead.
@@ -113,8 +117,9 @@ pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy })
 }
 
-/// Repairs a corrupt data directory, by rebuilding its state database or by setting corrupt snapshots aside. If no repair is
-/// possible, the outcome tells the operator what to do instead. With `is_dry`, it only describes the repair.
+/// Repairs a corrupt data directory, by rebuilding its state database or by setting corrupt snapshots aside.
+/// If no repair is possible, the outcome tells the operator what to do instead. With `is_dry`, it only
+/// describes the repair.
 ///
 /// # Errors
 ///
@@ -149,8 +154,8 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Recovers from the permanent loss of a majority. Without `yes`, it only describes what this surviving node holds and what may
-/// be lost. With `yes`, it makes the node the only member of a new cluster.
+/// Recovers from the permanent loss of a majority. Without `yes`, it only describes what this surviving node
+/// holds and what may be lost. With `yes`, it makes the node the only member of a new cluster.
 ///
 /// # Errors
 /// If the node cannot be recovered, or the recovery failed partway.
@@ -188,8 +193,9 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Saves a record of this recovery, with the addresses of the old cluster's other members. The node later needs those addresses
-/// to tell the members to stop. So call this before the recovery removes them from the membership.
+/// Saves a record of this recovery, with the addresses of the old cluster's other members. The node later
+/// needs those addresses to tell the members to stop. So call this before the recovery removes them from the
+/// membership.
 fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     let stored = Metadata::read_only(Path::new(HERE)).map_err(std::io::Error::other)?;
     let Some((stored, from)) = stored.zip(plan.from).filter(|_| !plan.is_unfinished) else { return Ok(()) };
@@ -206,9 +212,9 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     record_file::save(&record, Path::new(HERE))
 }
 
-/// Lets a member serve again after it has stopped because of a recovery. A member stops serving when it learns that `aspen-node
-/// recover` has turned another member into a new cluster. This function records in `dir` that the operator wants to keep the old
-/// cluster instead.
+/// Lets a member serve again after it has stopped because of a recovery. A member stops serving when it
+/// learns that `aspen-node recover` has turned another member into a new cluster. This function records in
+/// `dir` that the operator wants to keep the old cluster instead.
 ///
 /// # Errors
 ///
@@ -232,12 +238,13 @@ pub fn resume(dir: &Path) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Returns how a node with an empty data directory would join this node's cluster: through a list of members in the settings, or
-/// with a join ticket. This node's data directory must be the working directory.
+/// Returns how a node with an empty data directory would join this node's cluster: through a list of members
+/// in the settings, or with a join ticket. This node's data directory must be the working directory.
 fn joins_by() -> JoinsBy {
     let has_list = match record_file::load(Path::new(HERE)) {
         Ok(record) if record != Record::default() => record.has_list,
-        // Earlier releases do not record whether the settings list the members, so infer it from how the cluster was bootstrapped.
+        // Earlier releases do not record whether the settings list the members, so infer it from how the
+        // cluster was bootstrapped.
         _ => quietly(|| Metadata::read_only(Path::new(HERE)).ok().flatten())
             .is_some_and(|stored| stored.founding().is_some() || !stored.roster().keys.is_empty()),
     };
@@ -248,22 +255,23 @@ const RECOVERY_MIGRATES: &str = "With --yes the directory is migrated, and its n
     Writes that only other members hold are lost, so recover the survivor whose last log entry is the highest:\n\
     compare the term first, then the index (T1-N1.52 is term 1, index 52). Nothing was changed.";
 
-/// Formats the report on a data directory that still has an earlier release's format. The text `if_intact` is appended if no
-/// corruption was found.
+/// Formats the report on a data directory that still has an earlier release's format. The text `if_intact` is
+/// appended if no corruption was found.
 fn unmigrated(dir: &Path, report: &Report, if_intact: &str) -> Outcome {
     let is_healthy = report.damage.is_empty();
     let end = if is_healthy { if_intact } else { "nothing was changed" };
     Outcome { text: format!("{}\n{end}", describe(dir, report)), is_healthy }
 }
 
-/// The relative (empty) path of the data directory. It is valid once `enter` has made that directory the working directory.
+/// The relative (empty) path of the data directory. It is valid once `enter` has made that directory the
+/// working directory.
 const HERE: &str = "";
 
-/// Makes the data directory at `path` the working directory, and locks it. If the process runs as root, it switches to the
-/// directory's owner.
+/// Makes the data directory at `path` the working directory, and locks it. If the process runs as root, it
+/// switches to the directory's owner.
 ///
-/// A copied directory may have no lock file. The file is then created if `is_to_change` is set, and otherwise this returns
-/// `None` without locking.
+/// A copied directory may have no lock file. The file is then created if `is_to_change` is set, and otherwise
+/// this returns `None` without locking.
 fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> {
     let dir = drop_privileges::enter(path)?;
     let locked =
@@ -271,8 +279,8 @@ fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> 
     super::medium::refuse_offline_tools(locked, path)
 }
 
-/// Runs `run` with panic messages suppressed. The database library panics on corrupt files, and the storage code catches such a
-/// panic and reports it as corruption.
+/// Runs `run` with panic messages suppressed. The database library panics on corrupt files, and the storage
+/// code catches such a panic and reports it as corruption.
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -334,8 +342,8 @@ fn table(checks: &[Check]) -> String {
             FileOutcome::Absent => "absent, not needed",
         };
         let (records, bytes) = (check.records.to_string(), ByteSize(check.bytes).to_string());
-        // Show a different description of the metadata file than the one in `check.holds`. That field cannot change, because it
-        // is part of the released JSON report.
+        // Show a different description of the metadata file than the one in `check.holds`. That field cannot
+        // change, because it is part of the released JSON report.
         let contents = if check.file == Path::new(METADATA_FILE) { "identity, peers" } else { check.holds };
         [check.file.display().to_string(), contents.to_owned(), records, bytes, result.to_owned()]
     });

@@ -1,5 +1,5 @@
-//! Gives the HTTP API access to the transport between nodes. The API uses it to create and parse tickets, and to list, add and
-//! remove peers. A ticket is a string that tells others how to reach a node or a cluster.
+//! Gives the HTTP API access to the transport between nodes. The API uses it to create and parse tickets, and
+//! to list, add and remove peers. A ticket is a string that tells others how to reach a node or a cluster.
 
 use aspen_api::{PeerError, PeerExchange};
 use aspen_model::json::{Connection, KnownPeer};
@@ -11,8 +11,8 @@ use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, J
 use aspen_transport::ticket::node::NodeTicket;
 use async_trait::async_trait;
 
-/// The `PeerExchange` of the Raft backend. The HTTP API uses it to list, add and remove peers, and to create and parse tickets
-/// (strings that say how to reach a node or a cluster).
+/// The `PeerExchange` of the Raft backend. The HTTP API uses it to list, add and remove peers, and to create
+/// and parse tickets (strings that say how to reach a node or a cluster).
 pub(super) struct Exchange {
     pub dialer: Dialer,
     pub metadata: Metadata,

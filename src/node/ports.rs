@@ -1,4 +1,5 @@
-//! Connects the node's two network ports, one for peers and one for clients, to the services that answer their requests.
+//! Connects the node's two network ports, one for peers and one for clients, to the services that answer
+//! their requests.
 
 use std::sync::Arc;
 
@@ -31,9 +32,9 @@ use crate::startup::resources::Resources;
 use crate::startup::services::StartedServices;
 use crate::tasks::Tasks;
 
-/// Starts the tasks that serve other nodes on the peer port, check this node's membership, and watch for a second cluster. If
-/// `relay` is given, the node also relays traffic for other nodes on that listener. Returns the `Connections` that link this
-/// node's actors to those of the other members.
+/// Starts the tasks that serve other nodes on the peer port, check this node's membership, and watch for a
+/// second cluster. If `relay` is given, the node also relays traffic for other nodes on that listener.
+/// Returns the `Connections` that link this node's actors to those of the other members.
 pub(crate) fn serve_peers(
     tasks: &Tasks<'_>,
     Resources { data_dir, endpoint, founders, medium, metadata, members, ticket, .. }: &Resources,
@@ -44,8 +45,8 @@ pub(crate) fn serve_peers(
     restart: &Restart,
 ) -> Result<Connections, NodeError> {
     match data_dir.write_endpoint_file(&NodeTicket(endpoint.own_peer()).to_string()) {
-        // If the disk is too full for the `endpoint` file, which holds this node's ticket, log a warning and start anyway. A
-        // background task writes the file later.
+        // If the disk is too full for the `endpoint` file, which holds this node's ticket, log a warning and
+        // start anyway. A background task writes the file later.
         Err(full @ DataDirError::Full { .. }) => tracing::warn!("{full}"),
         written => written?,
     }

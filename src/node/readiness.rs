@@ -1,11 +1,12 @@
 //! Answers `aspen wait-ready` on a Unix socket in the systemd unit's runtime directory.
 //!
-//! Unlike the client port, the socket needs no credentials, is open while the node looks for its cluster, and cannot belong to
-//! another node. Each connection gets one line: `ready`, or the reason why the node is not ready.
+//! Unlike the client port, the socket needs no credentials, is open while the node looks for its cluster, and
+//! cannot belong to another node. Each connection gets one line: `ready`, or the reason why the node is not
+//! ready.
 //!
 //! # Invariants
-//! Every local user may connect. So the node reads nothing from the socket, runs one check at a time, and sends no stored keys
-//! or values.
+//! Every local user may connect. So the node reads nothing from the socket, runs one check at a time, and
+//! sends no stored keys or values.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -30,22 +31,23 @@ const SOCKET_FILE: &str = "ready.sock";
 /// The timeout of the linearizable read that checks readiness. Such a read takes two round trips.
 const READ_TIMEOUT_MS: u64 = 3_000;
 
-/// The pause after each connection to the readiness socket. Any local user may connect, so this limits the load that they can cause.
+/// The pause after each connection to the readiness socket. Any local user may connect, so this limits the
+/// load that they can cause.
 const PAUSE_MS: u64 = 20;
 
 /// Checks whether this node is ready to serve clients, for `aspen wait-ready`. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Readiness {
-    /// The state of the client API, once the client port is served. The reference is weak, so that it does not keep the store
-    /// open when the node stops.
+    /// The state of the client API, once the client port is served. The reference is weak, so that it does
+    /// not keep the store open when the node stops.
     api: Arc<OnceLock<Weak<ApiState>>>,
     asked_to_stop: CancellationToken,
     unapplied: watch::Receiver<Option<&'static str>>,
 }
 
 impl Readiness {
-    /// Creates a `Readiness`, and spawns a task that answers on the readiness socket until the tokio runtime ends. No socket is
-    /// opened if systemd has given the process no runtime directory.
+    /// Creates a `Readiness`, and spawns a task that answers on the readiness socket until the tokio runtime
+    /// ends. No socket is opened if systemd has given the process no runtime directory.
     pub fn start(asked_to_stop: CancellationToken, unapplied: watch::Receiver<Option<&'static str>>) -> Self {
         let readiness = Self { api: Arc::default(), asked_to_stop, unapplied };
         if let Some(path) = systemd::runtime_directory().map(|dir| dir.join(SOCKET_FILE)) {
@@ -60,8 +62,8 @@ impl Readiness {
         readiness
     }
 
-    /// Stores a weak reference to `api` for the readiness check. Call this once the client port is being served. Until then, the
-    /// node is reported as not ready.
+    /// Stores a weak reference to `api` for the readiness check. Call this once the client port is being
+    /// served. Until then, the node is reported as not ready.
     pub fn started(&self, api: &Arc<ApiState>) {
         self.api.set(Arc::downgrade(api)).ok();
     }
@@ -99,8 +101,8 @@ impl Readiness {
             .await
             .map_err(|_| format!("a linearizable read timed out after {READ_TIMEOUT_MS} ms"))?
             .map_err(|error| format!("a linearizable read failed: {error}"))?;
-        // Also check that this node has applied the committed entries. The successful read does not prove that, because the
-        // leader answers reads on behalf of a lagging node.
+        // Also check that this node has applied the committed entries. The successful read does not prove
+        // that, because the leader answers reads on behalf of a lagging node.
         let applied = api.cluster.status().applied_index.unwrap_or(0);
         match status.committed_index.unwrap_or(0).saturating_sub(applied) {
             0 => Ok(()),

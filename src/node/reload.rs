@@ -3,10 +3,11 @@
 //! - The log filter and the leader priority.
 //! - The settings that the node reports to its cluster, such as the list of members.
 //!
-//! All other settings take effect at the next start, and each reload logs those that differ from their values at startup. If the
-//! new settings are refused, the node keeps its current ones, and reports the refusal until a reload succeeds. Valid new TLS
-//! files are used even then, because the node also watches them between reloads. A reload also checks the files that only the
-//! next start would use, so that a mistake shows while the node still serves.
+//! All other settings take effect at the next start, and each reload logs those that differ from their values
+//! at startup. If the new settings are refused, the node keeps its current ones, and reports the refusal
+//! until a reload succeeds. Valid new TLS files are used even then, because the node also watches them
+//! between reloads. A reload also checks the files that only the next start would use, so that a mistake
+//! shows while the node still serves.
 
 mod findings;
 
@@ -38,20 +39,22 @@ use crate::startup::resources::read_join_ticket;
 /// A function that reads all settings again, from the same sources that the node read at startup.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
 
-/// What a running node needs to reload its settings: a function that reads them, the reload trigger, and the state of the last reload.
+/// What a running node needs to reload its settings: a function that reads them, the reload trigger, and the
+/// state of the last reload.
 #[derive(Clone)]
 pub struct SettingsSource {
     /// Reads the settings.
     pub load: LoadSettings,
     /// Notified when a reload is requested.
     pub asked: Arc<Notify>,
-    /// Why the node may not be running with its configured settings: a reload is in progress, or the last one was refused. While
-    /// this is `Some`, the node reports that it is not ready, so that a deployment does not proceed.
+    /// Why the node may not be running with its configured settings: a reload is in progress, or the last one
+    /// was refused. While this is `Some`, the node reports that it is not ready, so that a deployment does
+    /// not proceed.
     pub unapplied: watch::Sender<Option<&'static str>>,
 }
 
-/// The restart reason that is given if a node reloads its settings while it is still waiting to form or join a cluster. Such a
-/// node applies new settings by restarting.
+/// The restart reason that is given if a node reloads its settings while it is still waiting to form or join
+/// a cluster. Such a node applies new settings by restarting.
 pub(super) const RELOADED: &str = "the node has new settings while it waits for its cluster";
 
 /// This constant and the next are the possible reasons in [`SettingsSource::unapplied`].
@@ -64,8 +67,8 @@ impl SettingsSource {
         self.unapplied.send_replace(Some(RELOADING));
     }
 
-    /// Reads the settings and checks the files that they name, on a blocking thread. Returns the settings, and the tokens,
-    /// clients and users that the settings allow to access the node.
+    /// Reads the settings and checks the files that they name, on a blocking thread. Returns the settings,
+    /// and the tokens, clients and users that the settings allow to access the node.
     async fn read(&self) -> Result<(Loaded, Configured), anyhow::Error> {
         let load = self.load.clone();
         let read = move || -> Result<_, anyhow::Error> {
@@ -93,8 +96,8 @@ impl SettingsSource {
         systemd::settings_refused();
     }
 
-    /// Waits for a reload request that finds valid settings, and returns without applying them. A request that finds invalid
-    /// settings is refused, and the wait continues.
+    /// Waits for a reload request that finds valid settings, and returns without applying them. A request
+    /// that finds invalid settings is refused, and the wait continues.
     pub(super) async fn asked_with_valid_settings(&self) {
         loop {
             self.begin().await;
@@ -104,7 +107,8 @@ impl SettingsSource {
     }
 }
 
-/// Handles reload requests on a node with the Hiqlite backend, by reloading the tokens and the TLS files. Never returns.
+/// Handles reload requests on a node with the Hiqlite backend, by reloading the tokens and the TLS files.
+/// Never returns.
 #[cfg(feature = "hiqlite")]
 pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Option<Tls>) {
     loop {
@@ -130,7 +134,8 @@ pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Opti
 #[derive(Clone)]
 pub(super) struct Reload {
     pub source: SettingsSource,
-    /// The settings that were loaded at startup. The node still uses these values for each setting that needs a restart.
+    /// The settings that were loaded at startup. The node still uses these values for each setting that needs
+    /// a restart.
     pub at_start: Arc<Loaded>,
     /// The settings that were loaded at startup, or by the last successful reload.
     pub in_force: Arc<Mutex<Loaded>>,
@@ -142,7 +147,8 @@ pub(super) struct Reload {
     pub cluster: Arc<RaftCluster>,
     pub metadata: Metadata,
     pub members: watch::Sender<MemberSettings>,
-    /// The join ticket that the node had at startup, if any. A reload compares it with the configured ticket to detect a new one.
+    /// The join ticket that the node had at startup, if any. A reload compares it with the configured ticket
+    /// to detect a new one.
     pub ticket: Option<JoinTicket>,
     pub restart: Restart,
 }
@@ -150,7 +156,8 @@ pub(super) struct Reload {
 impl Reload {
     /// Handles reload requests until this future is dropped.
     pub(super) async fn run(self) {
-        // If a reload was still in progress when the node finished starting, it was interrupted. Request it again.
+        // If a reload was still in progress when the node finished starting, it was interrupted. Request it
+        // again.
         if *self.source.unapplied.borrow() == Some(RELOADING) {
             self.source.asked.notify_one();
         }
@@ -183,8 +190,8 @@ impl Reload {
         tokio::task::spawn_blocking(read).await?
     }
 
-    /// Updates this node's `aspen doctor` findings about settings that were not applied: a refused reload, settings
-    /// that need a restart, and configured users that were skipped for lack of a password.
+    /// Updates this node's `aspen doctor` findings about settings that were not applied: a refused reload,
+    /// settings that need a restart, and configured users that were skipped for lack of a password.
     fn report(&self) {
         let replica = &self.service.replica;
         let own = self.metadata.node_id();
@@ -200,15 +207,16 @@ impl Reload {
         replica.findings.set("restart_needed", Vec::from_iter(findings::restart_needed(&node, &later)));
     }
 
-    /// Returns the names of the settings in `loaded` that have changed since the start, and that no reload applies.
+    /// Returns the names of the settings in `loaded` that have changed since the start, and that no reload
+    /// applies.
     fn awaiting_restart(&self, loaded: &Loaded) -> Vec<&'static str> {
         let changed = loaded.differing(&self.at_start);
         let fixed = KEYS.iter().filter(|key| !key.reloadable).map(|key| key.name);
         fixed.filter(|name| changed.contains(name)).collect()
     }
 
-    /// Whether the node still waits to join a cluster, and `config` gives it a different join ticket than it started with. This
-    /// function blocks.
+    /// Whether the node still waits to join a cluster, and `config` gives it a different join ticket than it
+    /// started with. This function blocks.
     fn has_new_ticket(&self, config: &Config) -> bool {
         let is_waiting = self.cluster.status().state == NodeState::WaitingForInit
             || self.service.replica.findings.first_of(WAITS_TO_JOIN).is_some();

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::SetOnce;
 
-/// A request to restart the node. It is empty until a task asks for a restart, and then holds the reason. Clones share it.
+/// A request to restart the node. It is empty until a task asks for a restart, and then holds the reason.
+/// Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Restart(pub Arc<SetOnce<&'static str>>);
 

@@ -1,8 +1,9 @@
 //! The node's supervision tree: one root actor, with a child actor for each task.
 //!
-//! A task runs for as long as the node does. Examples are the Raft actor, the transport's accept loop, the HTTP server and
-//! housekeeping. If a restartable task fails, it is restarted after a pause. If a task fails too often or cannot be restarted,
-//! the node exits with the reason, instead of holding its ports and answering nothing.
+//! A task runs for as long as the node does. Examples are the Raft actor, the transport's accept loop, the
+//! HTTP server and housekeeping. If a restartable task fails, it is restarted after a pause. If a task fails
+//! too often or cannot be restarted, the node exits with the reason, instead of holding its ports and
+//! answering nothing.
 //!
 //! # Invariants
 //!
@@ -10,7 +11,8 @@
 //! - A task is restarted at most `restarts_max` times within `TASK_RESTARTS_WINDOW_MS`.
 //! - A task that is asked to stop is aborted if it does not end within
 //!   [`limits::STOP_TIMEOUT_MS`](aspen_model::limits::STOP_TIMEOUT_MS).
-//! - The pause before a restart starts at `TASK_RESTART_PAUSE_MIN_MS`, and doubles up to `TASK_RESTART_PAUSE_MAX_MS`.
+//! - The pause before a restart starts at `TASK_RESTART_PAUSE_MIN_MS`, and doubles up to
+//!   `TASK_RESTART_PAUSE_MAX_MS`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -23,12 +25,13 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The sliding window in which a task's restarts count against its restart limit. Older restarts are forgotten, so that a fault
-/// that occurs once a day does not make the node exit.
+/// The sliding window in which a task's restarts count against its restart limit. Older restarts are
+/// forgotten, so that a fault that occurs once a day does not make the node exit.
 pub const TASK_RESTARTS_WINDOW_MS: u64 = 600_000;
 
-/// The pause before a failed task's first restart. It doubles with each further restart, up to `TASK_RESTART_PAUSE_MAX_MS`. The
-/// pause gives a temporary cause, such as a lack of file descriptors, time to pass.
+/// The pause before a failed task's first restart. It doubles with each further restart, up to
+/// `TASK_RESTART_PAUSE_MAX_MS`. The pause gives a temporary cause, such as a lack of file descriptors, time
+/// to pass.
 const TASK_RESTART_PAUSE_MIN_MS: u64 = 100;
 
 /// Longest pause before a restart of a task.
@@ -78,8 +81,8 @@ impl Task {
         Self { name, restarts_max, restarts: VecDeque::new(), start: Arc::new(move || start().boxed()) }
     }
 
-    /// Records a restart of this task at `now`, and returns how long to pause before it. Returns `None` if the task has already
-    /// been restarted `restarts_max` times within `TASK_RESTARTS_WINDOW_MS`.
+    /// Records a restart of this task at `now`, and returns how long to pause before it. Returns `None` if
+    /// the task has already been restarted `restarts_max` times within `TASK_RESTARTS_WINDOW_MS`.
     fn count_restart(&mut self, now: Instant) -> Option<Duration> {
         let window = Duration::from_millis(TASK_RESTARTS_WINDOW_MS);
         self.restarts.retain(|at| now.saturating_duration_since(*at) < window);
@@ -103,7 +106,8 @@ pub enum SupervisorMessage {
     Adopt(ActorCell, &'static str),
 }
 
-/// A handle to the node's supervisor, for running tasks under it, stopping them, and finding out why one failed.
+/// A handle to the node's supervisor, for running tasks under it, stopping them, and finding out why one
+/// failed.
 #[derive(Clone)]
 pub struct Supervision {
     root: ActorRef<SupervisorMessage>,
@@ -129,7 +133,8 @@ impl Supervision {
         self.send(SupervisorMessage::Run(task));
     }
 
-    /// Asks the supervisor to watch an actor that is already running. The actor is never restarted: if it stops, the node exits.
+    /// Asks the supervisor to watch an actor that is already running. The actor is never restarted: if it
+    /// stops, the node exits.
     pub fn adopt(&self, actor: ActorCell, name: &'static str) {
         self.send(SupervisorMessage::Adopt(actor, name));
     }
@@ -139,11 +144,12 @@ impl Supervision {
         self.failure.get().map(String::as_str)
     }
 
-    /// Stops all remaining tasks, and then the supervisor. When this returns, no task is running, except for one that blocks its
-    /// thread and so cannot be aborted.
+    /// Stops all remaining tasks, and then the supervisor. When this returns, no task is running, except for
+    /// one that blocks its thread and so cannot be aborted.
     pub async fn stop(&self) {
         self.stop.cancel();
-        // Wait for twice the stop timeout, because each task's actor waits for up to one stop timeout before it aborts its task.
+        // Wait for twice the stop timeout, because each task's actor waits for up to one stop timeout before
+        // it aborts its task.
         self.root.stop_children_and_wait(None, Some(super::stop_timeout() * 2)).await;
         if self.root.stop_and_wait(None, Some(super::stop_timeout())).await.is_err() {
             tracing::debug!("the supervisor had already stopped");
@@ -157,7 +163,8 @@ impl Supervision {
     }
 }
 
-/// The root actor of the supervision tree. It starts the node's tasks, and restarts a failed one or stops the node.
+/// The root actor of the supervision tree. It starts the node's tasks, and restarts a failed one or stops the
+/// node.
 struct Supervisor;
 
 struct Tree {
@@ -262,7 +269,8 @@ enum TaskMessage {
 /// The state of a `TaskActor`: the handles of its running task.
 struct Running {
     task: AbortHandle,
-    /// A helper task that waits for the supervised task to end, sends its result to the `TaskActor`, and then ends too.
+    /// A helper task that waits for the supervised task to end, sends its result to the `TaskActor`, and then
+    /// ends too.
     report: JoinHandle<()>,
     stop: CancellationToken,
 }

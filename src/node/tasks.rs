@@ -1,4 +1,5 @@
-//! Runs the tasks of a node under its supervisor. The submodule `list` starts the background tasks of a Raft member.
+//! Runs the tasks of a node under its supervisor. The submodule `list` starts the background tasks of a Raft
+//! member.
 
 mod certificate_check;
 pub(crate) mod list;
@@ -27,7 +28,8 @@ const _: () = assert!(TASK_RESTART_PAUSE_MAX_MS * (TASK_RESTARTS_MAX_COUNT as u6
 pub(super) struct Tasks<'a> {
     pub supervision: &'a Supervision,
     pub stop: &'a CancellationToken,
-    /// Cancelled to stop the HTTP server. It is separate from `stop`, so that the server can end before the other tasks.
+    /// Cancelled to stop the HTTP server. It is separate from `stop`, so that the server can end before the
+    /// other tasks.
     pub http_stop: &'a CancellationToken,
 }
 
@@ -37,15 +39,16 @@ impl Tasks<'_> {
         self.supervision.run(Task::vital(name, task));
     }
 
-    /// Runs a task whose failure makes the node exit. Unlike with [`Self::serve`], the task need not end by itself: it is
-    /// dropped when the node stops.
+    /// Runs a task whose failure makes the node exit. Unlike with [`Self::serve`], the task need not end by
+    /// itself: it is dropped when the node stops.
     pub fn vital(&self, name: &'static str, task: impl Future<Output = TaskResult> + Send + 'static) {
         let stop = self.stop.clone();
         self.serve(name, async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) });
     }
 
-    /// Starts the task that serves the client port. If `metrics` is given, a second task serves health probes and metrics on
-    /// that listener. During shutdown, `drained` is cancelled once the last reply to a client has been sent.
+    /// Starts the task that serves the client port. If `metrics` is given, a second task serves health probes
+    /// and metrics on that listener. During shutdown, `drained` is cancelled once the last reply to a client
+    /// has been sent.
     pub fn http(&self, port: ClientPort, metrics: Option<TcpListener>, api: Api, drained: CancellationToken) {
         if let Some(listener) = metrics {
             self.vital("metrics-port", aspen_api::serve_metrics(listener, api.clone()).map(|_| Ok(())));
@@ -57,15 +60,16 @@ impl Tasks<'_> {
             let drained = drained.drop_guard();
             aspen_api::serve(port, api, http_stop).await;
             drop(drained);
-            // Keep this task alive until the node stops, because the supervisor treats a task that ends earlier as failed.
+            // Keep this task alive until the node stops, because the supervisor treats a task that ends
+            // earlier as failed.
             stop.cancelled().await;
             Ok(())
         };
         self.serve("http", serve);
     }
 
-    /// Runs `run` with a clone of `handle`, as a background task that should loop until the node stops. If the task returns or
-    /// panics, the supervisor restarts it. After too many restarts, the node exits.
+    /// Runs `run` with a clone of `handle`, as a background task that should loop until the node stops. If
+    /// the task returns or panics, the supervisor restarts it. After too many restarts, the node exits.
     pub fn keep<H, R>(&self, name: &'static str, handle: &H, run: impl Fn(H) -> R + Send + Sync + 'static)
     where
         H: Clone + Send + Sync + 'static,
@@ -74,8 +78,8 @@ impl Tasks<'_> {
         self.keep_fallible(name, handle, move |handle| run(handle).boxed().map(Ok));
     }
 
-    /// Runs a background loop that may return an error. As with [`Self::keep`], the supervisor restarts the loop if it ends, and
-    /// the node exits after too many restarts.
+    /// Runs a background loop that may return an error. As with [`Self::keep`], the supervisor restarts the
+    /// loop if it ends, and the node exits after too many restarts.
     pub fn keep_fallible<H, R>(
         &self,
         name: &'static str,
@@ -89,8 +93,8 @@ impl Tasks<'_> {
         self.housekeeping(name, Arc::new(move || run(handle.clone()).boxed()));
     }
 
-    /// Runs a task that is restarted only if it panics, not when it returns. Such a task returns either because its work is
-    /// done, or because Raft has stopped, which the Raft actor reports.
+    /// Runs a task that is restarted only if it panics, not when it returns. Such a task returns either
+    /// because its work is done, or because Raft has stopped, which the Raft actor reports.
     pub fn once<H, R>(&self, name: &'static str, handle: &H, run: impl Fn(H) -> R + Send + Sync + 'static)
     where
         H: Clone + Send + Sync + 'static,

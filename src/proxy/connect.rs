@@ -1,4 +1,5 @@
-//! Opens TCP connections to a host, and asks an HTTP proxy for tunnels. The functions have no timeouts, so the caller must set one.
+//! Opens TCP connections to a host, and asks an HTTP proxy for tunnels. The functions have no timeouts, so
+//! the caller must set one.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +27,8 @@ use url::Url;
 
 use crate::{Proxy, authorization, lookup};
 
-/// The delay between the starts of parallel connection attempts to a host's addresses, as RFC 8305 (Happy Eyeballs) recommends.
+/// The delay between the starts of parallel connection attempts to a host's addresses, as RFC 8305 (Happy
+/// Eyeballs) recommends.
 const ADDRESS_STAGGER_MS: u64 = 250;
 
 /// A bidirectional byte stream: a TCP connection, a TLS connection, or a tunnel through a proxy.
@@ -37,7 +39,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// An HTTP response, and the task that drives its connection. Dropping the task's handle aborts that task.
 pub type Answer = (Response<Incoming>, AbortOnDropHandle<()>);
 
-/// Asks an HTTP proxy for a tunnel to `target`. `url` is the proxy's URL, and `stream` is an open connection to the proxy.
+/// Asks an HTTP proxy for a tunnel to `target`. `url` is the proxy's URL, and `stream` is an open connection
+/// to the proxy.
 ///
 /// # Errors
 /// If TLS fails, or the proxy does not answer in HTTP.
@@ -60,7 +63,8 @@ pub async fn ask(
     exchange(stream, request).await
 }
 
-/// Tests a proxy: connects to it, asks for a tunnel to `target`'s host and port, and returns the HTTP status of its reply.
+/// Tests a proxy: connects to it, asks for a tunnel to `target`'s host and port, and returns the HTTP status
+/// of its reply.
 ///
 /// # Errors
 ///
@@ -77,7 +81,8 @@ pub async fn probe_proxy(proxy: &Proxy, tls: Arc<ClientConfig>, target: &Url) ->
     Ok(ask(url, stream, tls, &format!("{host}:{port}")).await?.0.status())
 }
 
-/// Sends an HTTP/1 request with an empty body over `stream`. Returns the response, and the task that drives the connection.
+/// Sends an HTTP/1 request with an empty body over `stream`. Returns the response, and the task that drives
+/// the connection.
 pub fn exchange(
     stream: Box<dyn Stream>,
     request: request::Builder,
@@ -91,8 +96,8 @@ pub fn exchange(
     })
 }
 
-/// Opens a TCP connection to `port` on any of `ips`. The attempts start `ADDRESS_STAGGER_MS` apart, and the first one that
-/// succeeds is returned.
+/// Opens a TCP connection to `port` on any of `ips`. The attempts start `ADDRESS_STAGGER_MS` apart, and the
+/// first one that succeeds is returned.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! Finds and uses the HTTP proxy that is set in environment variables such as `HTTPS_PROXY`. The proxy's URL is never printed
-//! with its credentials, and a malformed URL is not printed at all.
+//! Finds and uses the HTTP proxy that is set in environment variables such as `HTTPS_PROXY`. The proxy's URL
+//! is never printed with its credentials, and a malformed URL is not printed at all.
 
 pub mod connect;
 pub mod lookup;
@@ -25,8 +25,8 @@ pub struct Proxy {
 pub struct MalformedProxy;
 
 impl Proxy {
-    /// Reads the proxy from the first environment variable in `names` that is set and not empty. Each name is tried in upper and
-    /// in lower case.
+    /// Reads the proxy from the first environment variable in `names` that is set and not empty. Each name is
+    /// tried in upper and in lower case.
     pub fn find(names: &[&str], environment: &dyn Fn(&str) -> Option<String>) -> Option<Self> {
         let first = |names: &[&str]| {
             names.iter().flat_map(|name| [name.to_uppercase(), name.to_lowercase()]).find_map(|name| {
@@ -38,14 +38,14 @@ impl Proxy {
         Some(Self { variable, url: parse(value.trim()), exceptions })
     }
 
-    /// Whether `target` must be reached through the proxy. It is false if `NO_PROXY` exempts the target, and always for
-    /// `localhost`, `127.0.0.1` and `[::1]`.
+    /// Whether `target` must be reached through the proxy. It is false if `NO_PROXY` exempts the target, and
+    /// always for `localhost`, `127.0.0.1` and `[::1]`.
     pub fn is_for(&self, target: &Url) -> bool {
         if matches!(target.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
             return false;
         }
-        // Ports and `*` in `NO_PROXY` are handled here, because the library's `Matcher` knows no ports, and does not apply `*`
-        // to IP addresses.
+        // Ports and `*` in `NO_PROXY` are handled here, because the library's `Matcher` knows no ports, and
+        // does not apply `*` to IP addresses.
         let port = format!(":{}", target.port_or_known_default().unwrap_or_default());
         let entries = self.exceptions.split([',', ' ']);
         let hosts: Vec<&str> = entries
@@ -68,14 +68,14 @@ impl Proxy {
 fn parse(value: &str) -> Option<Url> {
     let scheme = if value.contains("://") { "" } else { "http://" };
     let url = Url::parse(&format!("{scheme}{value}")).ok()?;
-    // Reject a URL with an `@` after its host. This happens if the password contains `/`, `?` or `#`: the parser then mistakes
-    // the credentials for a host and a port.
+    // Reject a URL with an `@` after its host. This happens if the password contains `/`, `?` or `#`: the
+    // parser then mistakes the credentials for a host and a port.
     let is_cut = url[url::Position::BeforePath..].contains('@');
     (matches!(url.scheme(), "http" | "https") && !is_cut).then_some(url)
 }
 
-/// Builds the `Proxy-Authorization` header value (basic authentication) from the user and password in `url`. Returns `None` if
-/// the URL has no credentials.
+/// Builds the `Proxy-Authorization` header value (basic authentication) from the user and password in `url`.
+/// Returns `None` if the URL has no credentials.
 pub fn authorization(url: &Url) -> Option<HeaderValue> {
     let matcher = Matcher::builder().all(url.as_str()).build();
     matcher.intercept(&hyper::Uri::from_static("http://any.invalid"))?.basic_auth().cloned()

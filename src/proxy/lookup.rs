@@ -1,4 +1,5 @@
-//! Resolves host names with the system's resolver. Each lookup runs on its own thread, because it cannot be cancelled.
+//! Resolves host names with the system's resolver. Each lookup runs on its own thread, because it cannot be
+//! cancelled.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -1,5 +1,5 @@
-//! The traits through which the client API calls the storage backend (Aspen's Raft, or Hiqlite): for keys, for cluster
-//! membership, and for operating nodes.
+//! The traits through which the client API calls the storage backend (Aspen's Raft, or Hiqlite): for keys,
+//! for cluster membership, and for operating nodes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// Bootstraps the cluster and changes its membership. A call ends within [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`]. If it
-/// fails, a [`ClusterError`] says why.
+/// Bootstraps the cluster and changes its membership. A call ends within
+/// [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`]. If it fails, a [`ClusterError`] says why.
 #[async_trait]
 pub trait ClusterController: Send + Sync + 'static {
     /// Bootstraps a new cluster with this node as its only member. Other nodes join it later as learners.
@@ -25,8 +25,8 @@ pub trait ClusterController: Send + Sync + 'static {
     /// Adds a node as a learner (a member that does not vote), and waits until it has caught up.
     async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError>;
 
-    /// Registers a join ticket by the `hash` of its secret. Up to `uses` nodes may join with it within `ttl_ms`. Returns the
-    /// ticket's expiry time, in milliseconds since 1970.
+    /// Registers a join ticket by the `hash` of its secret. Up to `uses` nodes may join with it within
+    /// `ttl_ms`. Returns the ticket's expiry time, in milliseconds since 1970.
     async fn issue_ticket(&self, hash: SecretHash, ttl_ms: u64, uses: u32) -> Result<u64, ClusterError>;
 
     /// Lists the tickets with which nodes can still join.
@@ -43,23 +43,25 @@ pub trait ClusterController: Send + Sync + 'static {
     /// leader.
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError>;
 
-    /// Ends the downgrade window, the time after an upgrade in which members can still return to the older release. Then raises
-    /// the cluster version as far as all members support.
+    /// Ends the downgrade window, the time after an upgrade in which members can still return to the older
+    /// release. Then raises the cluster version as far as all members support.
     async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError>;
 
     /// Changes which members are voters, and removes members, as `change` specifies.
     async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError>;
 
-    /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other node.
+    /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other
+    /// node.
     fn status(&self) -> ClusterStatus;
 
-    /// Whether this node is still waiting for its promotion to voter to be committed. Also true while it does not know yet
-    /// whether it will become a voter.
+    /// Whether this node is still waiting for its promotion to voter to be committed. Also true while it does
+    /// not know yet whether it will become a voter.
     fn awaits_vote(&self) -> bool {
         false
     }
 
-    /// Returns the old and the new voter set while a change of voters is in its joint consensus phase. Otherwise the result is empty.
+    /// Returns the old and the new voter set while a change of voters is in its joint consensus phase.
+    /// Otherwise the result is empty.
     fn joint_voters(&self) -> Vec<BTreeSet<NodeId>> {
         Vec::new()
     }
@@ -69,27 +71,30 @@ pub trait ClusterController: Send + Sync + 'static {
     fn cluster_id(&self) -> Option<ClusterId>;
 }
 
-/// Lets any member inspect and operate any other member, by sending requests to an agent that runs on each node. Agents take no
-/// part in key reads and writes.
+/// Lets any member inspect and operate any other member, by sending requests to an agent that runs on each
+/// node. Agents take no part in key reads and writes.
 #[async_trait]
 pub trait NodeAgents: Send + Sync + 'static {
-    /// Asks every member for a fresh status report. Returns within a second, even if some members do not answer.
+    /// Asks every member for a fresh status report. Returns within a second, even if some members do not
+    /// answer.
     async fn overview(&self) -> Vec<NodeView>;
 
-    /// Runs the checks of `aspen doctor`, which determine the failures that the cluster would survive. It uses member status
-    /// reports that are younger than `max_age`. It returns within a second, and needs no leader.
+    /// Runs the checks of `aspen doctor`, which determine the failures that the cluster would survive. It
+    /// uses member status reports that are younger than `max_age`. It returns within a second, and needs no
+    /// leader.
     ///
     /// # Errors
     ///
     /// [`AgentError::UnsupportedByBackend`].
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
 
-    /// Shares the progress of a backup chain (a backup and the changes since) among the members. This node sends its latest
-    /// progress report to each member, and merges the reports that they return. Returns within a second.
+    /// Shares the progress of a backup chain (a backup and the changes since) among the members. This node
+    /// sends its latest progress report to each member, and merges the reports that they return. Returns
+    /// within a second.
     async fn share_chain_progress(&self) {}
 
-    /// Asks all members to measure their client request load at the same time. Returns one result per member, which is `None` if
-    /// that member fails.
+    /// Asks all members to measure their client request load at the same time. Returns one result per member,
+    /// which is `None` if that member fails.
     async fn measure_load(&self, _form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
         Vec::new()
     }
@@ -103,30 +108,32 @@ pub trait NodeAgents: Send + Sync + 'static {
 
 /// Reads and writes keys. Any member accepts any call, whether or not it is the leader.
 ///
-/// A call ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many keys. A compaction
-/// that waits until the old versions are deleted may take up to `COMPACT_WAIT_MS` longer.
+/// A call ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many
+/// keys. A compaction that waits until the old versions are deleted may take up to `COMPACT_WAIT_MS` longer.
 #[async_trait]
 pub trait KeyValueStore: Send + Sync + 'static {
     /// Replicates a write request, applies it once a quorum has it on disk, and returns its result.
     ///
     /// # Errors
     ///
-    /// [`KvError`]. After [`KvError::OutcomeUnknown`], [`KvError::Stopping`] or [`KvError::Storage`], it is unknown whether the
-    /// write took effect. No other error leaves that open.
+    /// [`KvError`]. After [`KvError::OutcomeUnknown`], [`KvError::Stopping`] or [`KvError::Storage`], it is
+    /// unknown whether the write took effect. No other error leaves that open.
     async fn write(&self, request: Request) -> Result<WriteReply, KvError>;
 
     /// Reads a range.
     ///
     /// # Errors
     ///
-    /// [`KvError`], for example if the request exceeds a limit, the revision is compacted or in the future, or no quorum
-    /// confirms the leader.
+    /// [`KvError`], for example if the request exceeds a limit, the revision is compacted or in the future,
+    /// or no quorum confirms the leader.
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError>;
 
-    /// Starts a backup, and returns its bytes as a stream. The backup includes every write that was acknowledged before this call.
+    /// Starts a backup, and returns its bytes as a stream. The backup includes every write that was
+    /// acknowledged before this call.
     ///
-    /// The stream ends early if the caller does not read the next chunk within [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`].
-    /// `format` is the version of the backup format, from 1 to [`aspen_store::copies::backup::VERSION`].
+    /// The stream ends early if the caller does not read the next chunk within
+    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is the version of the backup format, from 1
+    /// to [`aspen_store::copies::backup::VERSION`].
     ///
     /// # Errors
     ///

@@ -9,9 +9,9 @@ pub struct ClockOffset {
 }
 
 impl ClockOffset {
-    /// Estimates another member's clock offset from one request. This node sent the request at `sent_ms` by its own clock, and
-    /// the round trip took `took_ms`. `read_ms` is the member's clock reading, which is assumed to be from halfway through the
-    /// round trip.
+    /// Estimates another member's clock offset from one request. This node sent the request at `sent_ms` by
+    /// its own clock, and the round trip took `took_ms`. `read_ms` is the member's clock reading, which is
+    /// assumed to be from halfway through the round trip.
     pub fn measure(sent_ms: u64, took_ms: u64, read_ms: u64) -> Self {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         Self { ahead_ms: signed(read_ms) - signed(sent_ms + took_ms / 2), error_ms: took_ms.div_ceil(2) }

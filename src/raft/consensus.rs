@@ -1,4 +1,5 @@
-//! Aspen's layer around the openraft library: starts Raft, reads its metrics, and adds the features that openraft lacks.
+//! Aspen's layer around the openraft library: starts Raft, reads its metrics, and adds the features that
+//! openraft lacks.
 
 pub mod apply_from_log;
 mod ballots;

@@ -1,8 +1,8 @@
 //! The requests that a member forwards to the leader, their replies, and the traits that send and serve them.
 //!
-//! The service layer forwards read, write and lease requests through [`Forwarder`]. It sends control calls through
-//! [`ControlPlane`]; these change the members, the join tickets, the cluster version or the leader. It implements
-//! [`ForwardHandler`] to serve both kinds.
+//! The service layer forwards read, write and lease requests through [`Forwarder`]. It sends control calls
+//! through [`ControlPlane`]; these change the members, the join tickets, the cluster version or the leader.
+//! It implements [`ForwardHandler`] to serve both kinds.
 
 pub mod read_messages;
 
@@ -19,23 +19,23 @@ use serde::{Deserialize, Serialize};
 
 use self::read_messages::{LeaderRead, LeaderReadReply};
 
-/// Writes up to this size count as small. When forwarded to the leader, they do not queue behind larger writes. The limit covers
-/// locks, leader election records and most Kubernetes objects.
+/// Writes up to this size count as small. When forwarded to the leader, they do not queue behind larger
+/// writes. The limit covers locks, leader election records and most Kubernetes objects.
 pub const SMALL_WRITE_MAX_BYTES: usize = 16 * 1024;
 
-/// A request that a member forwards because only the leader can serve it. The exception is `LeaderFlushed`, which the leader
-/// sends to its followers.
+/// A request that a member forwards because only the leader can serve it. The exception is `LeaderFlushed`,
+/// which the leader sends to its followers.
 ///
-/// The order of the variants must stay stable. Control calls (see `is_control_call`) and their replies are sent as JSON, so
-/// their variant and field names must stay stable too.
+/// The order of the variants must stay stable. Control calls (see `is_control_call`) and their replies are
+/// sent as JSON, so their variant and field names must stay stable too.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ForwardRequest {
     /// Commit and apply an encoded request.
     Propose(Proposal),
     /// Confirm leadership with a quorum, and return the log index that a linearizable read must wait for.
     ///
-    /// A follower may include its ID and current vote, so that it counts towards that quorum. It must have checked that vote
-    /// after the read began.
+    /// A follower may include its ID and current vote, so that it counts towards that quorum. It must have
+    /// checked that vote after the read began.
     ReadIndex(Option<(NodeId, Vote)>),
     /// Restart the time to live of these leases.
     RenewLeases(Vec<i64>),
@@ -72,17 +72,18 @@ pub enum ForwardRequest {
     },
     /// Return the leader's view: when a majority last confirmed it, and each member's progress.
     LeaderView,
-    /// Like `RenewLeases`, but the follower includes its ID and its vote. As in `ReadIndex`, the follower then counts towards
-    /// the majority that confirms the leader. This request needs cluster version 2.
+    /// Like `RenewLeases`, but the follower includes its ID and its vote. As in `ReadIndex`, the follower
+    /// then counts towards the majority that confirms the leader. This request needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
-    /// Run a read on the leader, on behalf of a member that lags. Each such request needs its own stream, because a leader on
-    /// release 0.1.1 closes the stream when it receives this request.
+    /// Run a read on the leader, on behalf of a member that lags. Each such request needs its own stream,
+    /// because a leader on release 0.1.1 closes the stream when it receives this request.
     Read(LeaderRead),
-    /// Return the leases that were not renewed in this term, and how long each has been idle. It needs cluster version 3.
+    /// Return the leases that were not renewed in this term, and how long each has been idle. It needs
+    /// cluster version 3.
     IdleLeases,
-    /// Tells a follower that the leader has flushed its log up to this entry, which belongs to the leader's own term. In a
-    /// cluster of three voters, the leader sends this to the other two, so that they can commit by themselves. It needs cluster
-    /// version 3.
+    /// Tells a follower that the leader has flushed its log up to this entry, which belongs to the leader's
+    /// own term. In a cluster of three voters, the leader sends this to the other two, so that they can
+    /// commit by themselves. It needs cluster version 3.
     LeaderFlushed(LogId),
     /// Add a learner, and record that it replaces a member. It needs cluster version 4.
     AddSuccessor {
@@ -93,17 +94,18 @@ pub enum ForwardRequest {
     },
     /// Decide on a machine's request for a new node ID.
     Apply(Box<ApplyCall>),
-    /// Like `ChangeMembership`, but sent by the leader's own reconciler, which changes the membership automatically. A member
-    /// that is removed this way may join again with the same public key. A member that an operator removes may not.
+    /// Like `ChangeMembership`, but sent by the leader's own reconciler, which changes the membership
+    /// automatically. A member that is removed this way may join again with the same public key. A member
+    /// that an operator removes may not.
     Reconcile(MembershipChange),
-    /// End the downgrade window, the time after an upgrade in which members can still return to the older release. The leader
-    /// must support cluster version 4.
+    /// End the downgrade window, the time after an upgrade in which members can still return to the older
+    /// release. The leader must support cluster version 4.
     FinalizeUpgrade,
 }
 
 impl ForwardRequest {
-    /// Whether this request is a control call, which the leader's control actor handles. Control calls change the members, the
-    /// join tickets, the cluster version or the leader.
+    /// Whether this request is a control call, which the leader's control actor handles. Control calls change
+    /// the members, the join tickets, the cluster version or the leader.
     pub fn is_control_call(&self) -> bool {
         match self {
             Self::AddLearner(_)
@@ -116,8 +118,9 @@ impl ForwardRequest {
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
-            // These requests bypass the control actor, the task that handles administrative calls. `ReportDisk` and `LeaderView`
-            // bypass it too, because ordinary writes and stale reads depend on them.
+            // These requests bypass the control actor, the task that handles administrative calls.
+            // `ReportDisk` and `LeaderView` bypass it too, because ordinary writes and stale reads depend on
+            // them.
             Self::Propose(_)
             | Self::ReadIndex(_)
             | Self::RenewLeases(_)
@@ -249,8 +252,8 @@ pub trait Forwarder: Send + Sync + 'static {
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
 }
 
-/// Sends control calls (changes of members, join tickets, cluster version or leader) to a member's control actor. The target may
-/// be this node.
+/// Sends control calls (changes of members, join tickets, cluster version or leader) to a member's control
+/// actor. The target may be this node.
 #[async_trait]
 pub trait ControlPlane: Send + Sync + 'static {
     /// Sends `request` to the control actor of `leader`, and returns its reply. Returns within `timeout_ms`.
@@ -279,11 +282,12 @@ pub trait ForwardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], which wraps [`KvError::NotLeader`](aspen_model::KvError::NotLeader) if this node does not lead.
+    /// [`ClusterError`], which wraps [`KvError::NotLeader`](aspen_model::KvError::NotLeader) if this node
+    /// does not lead.
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError>;
 
-    /// Limits the total size of the requests that this node processes at once, per incoming stream. Further requests wait on the
-    /// sending member.
+    /// Limits the total size of the requests that this node processes at once, per incoming stream. Further
+    /// requests wait on the sending member.
     fn in_flight_max_bytes(&self) -> usize {
         usize::MAX
     }

@@ -18,8 +18,8 @@ use aspen_model::{
 pub use aspen_store::fuzz::Seeds;
 use aspen_store::fuzz::Store;
 
-/// Validates a write and applies it to a new store with some initial data, as the service would. Panics if the write corrupts
-/// the state.
+/// Validates a write and applies it to a new store with some initial data, as the service would. Panics if
+/// the write corrupts the state.
 pub fn write(request: Request) -> Result<Reply, KvError> {
     request.validate()?;
     let mut store = Store::seeded();

@@ -1,7 +1,9 @@
-//! The guard keeps a node out of its cluster if the node's data directory was rolled back, or has diverged from the cluster's history.
+//! The guard keeps a node out of its cluster if the node's data directory was rolled back, or has diverged
+//! from the cluster's history.
 //!
-//! A state machine ([`aspen_membership::lineage`]) makes the decisions. The guard reads this node's log positions and Raft's
-//! metrics, passes them to the state machine with each event, and carries out the resulting actions.
+//! A state machine ([`aspen_membership::lineage`]) makes the decisions. The guard reads this node's log
+//! positions and Raft's metrics, passes them to the state machine with each event, and carries out the
+//! resulting actions.
 //!
 //! The transport and the simulated network call the guard at three points:
 //!
@@ -11,10 +13,10 @@
 //!
 //! # Invariants
 //!
-//! - The guard reads this node's own positions before it looks up a peer's entry in the log. So a log that grows meanwhile shows
-//!   no false conflict.
-//! - The state machine's lock is never held across a wait for the disk or for a peer. The compiler checks this, because the
-//!   futures must be `Send`.
+//! - The guard reads this node's own positions before it looks up a peer's entry in the log. So a log that
+//!   grows meanwhile shows no false conflict.
+//! - The state machine's lock is never held across a wait for the disk or for a peer. The compiler checks
+//!   this, because the futures must be `Send`.
 //! - A node that is excluded from its cluster accepts no peer, and keeps its `Stage` until it restarts.
 
 mod inbound;
@@ -66,8 +68,8 @@ pub trait Wire: Send + Sync {
     /// Whether this public key belongs to a member, or is declared in this node's settings.
     fn admits(&self, key: &PublicKey) -> bool;
 
-    /// Reports this node's durable log position and vote to a member. Returns the furthest position and vote that the member has
-    /// recorded for this node.
+    /// Reports this node's durable log position and vote to a member. Returns the furthest position and vote
+    /// that the member has recorded for this node.
     async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition>;
 
     /// Asks a leader or a candidate to compare its log with this node's log positions in `question`.
@@ -77,8 +79,8 @@ pub trait Wire: Send + Sync {
 /// The node's open log and state, from which the guard reads the positions that it reports to peers.
 #[derive(Clone)]
 pub struct OpenedStorage {
-    /// Reads the state, from which the guard gets each member's incarnation. An incarnation is an ID that distinguishes a
-    /// member's data directory from any earlier or later one.
+    /// Reads the state, from which the guard gets each member's incarnation. An incarnation is an ID that
+    /// distinguishes a member's data directory from any earlier or later one.
     pub reader: StateReader,
     /// The log position and vote that were on disk when this process started.
     pub found: DurablePosition,
@@ -96,7 +98,8 @@ pub struct GuardParts {
     pub boot: u64,
     /// The newest cluster version that this node's build supports.
     pub supports: ClusterVersion,
-    /// Raft, which was started with [`RaftSettings::is_guarded`](crate::consensus::start::RaftSettings::is_guarded).
+    /// Raft, which was started with
+    /// [`RaftSettings::is_guarded`](crate::consensus::start::RaftSettings::is_guarded).
     pub raft: RaftHandle,
     /// What the node knows about its leader.
     pub consensus: Arc<ConsensusState>,
@@ -108,7 +111,8 @@ pub struct GuardParts {
     pub disconnect: Box<dyn Fn(PublicKey) + Send + Sync>,
 }
 
-/// The network's information about a peer that has sent this node an `Introduction` (a description of the peer's process and data).
+/// The network's information about a peer that has sent this node an `Introduction` (a description of the
+/// peer's process and data).
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// The caller's public key.
@@ -127,18 +131,19 @@ pub struct Guard {
     history: LogLineage,
     machine: Arc<Mutex<Participation>>,
     stages: watch::Sender<(Stage, recovery::watch::Stage)>,
-    /// Counts accepted hellos (peer handshakes). After each one, this node's log must be compared with the leader's again.
+    /// Counts accepted hellos (peer handshakes). After each one, this node's log must be compared with the
+    /// leader's again.
     hellos: AtomicU64,
     compared: tokio::sync::Mutex<Option<inbound::Compared>>,
-    /// Serializes disk writes of the rollback proofs (evidence that a data directory was rolled back), so that an older set
-    /// never overwrites a newer one.
+    /// Serializes disk writes of the rollback proofs (evidence that a data directory was rolled back), so
+    /// that an older set never overwrites a newer one.
     storing: Arc<tokio::sync::Mutex<()>>,
     ask: Notify,
 }
 
 impl Guard {
-    /// Creates the guard, and loads the stored evidence of rolled-back data directories. Call it before the node answers any
-    /// peer or client.
+    /// Creates the guard, and loads the stored evidence of rolled-back data directories. Call it before the
+    /// node answers any peer or client.
     pub fn new(parts: GuardParts) -> Arc<Self> {
         let GuardParts { metadata, storage, timings, raft, consensus, .. } = &parts;
         let history = LogLineage::new(storage.log.clone(), storage.reader.clone());
@@ -162,7 +167,8 @@ impl Guard {
         })
     }
 
-    /// Returns this node's history (its log and state). It provides the running hashes with which nodes compare their histories.
+    /// Returns this node's history (its log and state). It provides the running hashes with which nodes
+    /// compare their histories.
     pub fn history(&self) -> &LogLineage {
         &self.history
     }
@@ -172,26 +178,28 @@ impl Guard {
         self.stages.borrow().0
     }
 
-    /// Returns why this node serves no requests, or `None` if the guard does not block it. The node is blocked if its data is
-    /// rolled back or has diverged, or if a member suspects it of being rolled back or a copy of another running node.
+    /// Returns why this node serves no requests, or `None` if the guard does not block it. The node is
+    /// blocked if its data is rolled back or has diverged, or if a member suspects it of being rolled back or
+    /// a copy of another running node.
     pub fn reason(&self) -> Option<String> {
         self.lock().reason(self.parts.metadata.node_id())
     }
 
-    /// The known proofs that a node has started on a rolled-back data directory. Some of them may not be written to disk yet.
+    /// The known proofs that a node has started on a rolled-back data directory. Some of them may not be
+    /// written to disk yet.
     pub fn proofs(&self) -> Proofs {
         self.lock().proofs().clone()
     }
 
     /// Whether the only thing that keeps this node out of Raft is the suspicion that it is a copy
-    /// ([`Participation::is_taken_for_copy`]). That suspicion arises when a member still receives messages from an earlier
-    /// process with this node's ID.
+    /// ([`Participation::is_taken_for_copy`]). That suspicion arises when a member still receives messages
+    /// from an earlier process with this node's ID.
     pub fn is_taken_for_copy(&self) -> bool {
         self.lock().is_taken_for_copy()
     }
 
-    /// Returns the process details (data directory ID, start count and boot ID) that this node last accepted from the peer with
-    /// this key. For this node's own key, returns the details of this process.
+    /// Returns the process details (data directory ID, start count and boot ID) that this node last accepted
+    /// from the peer with this key. For this node's own key, returns the details of this process.
     pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
         if *key == self.parts.metadata.public_key() {
             Some(process(&self.parts))
@@ -200,13 +208,14 @@ impl Guard {
         }
     }
 
-    /// Returns this node's `ConsensusState`, which tracks its contact with the leader, or with the majority while it leads.
+    /// Returns this node's `ConsensusState`, which tracks its contact with the leader, or with the majority
+    /// while it leads.
     pub fn consensus(&self) -> &ConsensusState {
         &self.parts.consensus
     }
 
-    /// Returns the log ID and history hash of the last entry that this node knows to be committed. The hash covers the log up to
-    /// that entry. It is left out if reading it fails or takes too long.
+    /// Returns the log ID and history hash of the last entry that this node knows to be committed. The hash
+    /// covers the log up to that entry. It is left out if reading it fails or takes too long.
     pub async fn committed(&self) -> Option<Position> {
         let committed = self
             .history
@@ -219,21 +228,22 @@ impl Guard {
         )
     }
 
-    /// Returns the log position (log ID and history hash) that this node sends when it requests a new node ID. `held` describes
-    /// the node's old data. The position normally names the entry `held.committed`. If `held` is marked as diverged from the
-    /// cluster, it names the last entry in this node's log.
+    /// Returns the log position (log ID and history hash) that this node sends when it requests a new node
+    /// ID. `held` describes the node's old data. The position normally names the entry `held.committed`. If
+    /// `held` is marked as diverged from the cluster, it names the last entry in this node's log.
     ///
     /// # Errors
     ///
-    /// The log cannot be read. The hash is required, because without it a leader could mistake a different history for its own.
+    /// The log cannot be read. The hash is required, because without it a leader could mistake a different
+    /// history for its own.
     pub async fn position_for(&self, held: Held) -> io::Result<Option<Position>> {
         let entry = if held == held.diverged() { self.own().end } else { held.committed };
         let Some(entry) = entry else { return Ok(None) };
         self.history.position(entry).await.map(Some)
     }
 
-    /// Removes the stored record that this node's history has diverged from the cluster's. The node stays excluded from the
-    /// cluster until it restarts.
+    /// Removes the stored record that this node's history has diverged from the cluster's. The node stays
+    /// excluded from the cluster until it restarts.
     ///
     /// # Errors
     /// The metadata could not be written.
@@ -246,14 +256,14 @@ impl Guard {
         runtime::blocking(save).await?.map_err(io::Error::other)
     }
 
-    /// Excludes this node from its cluster, because a leader has found that it runs on a copied data directory: another process
-    /// with the same node ID takes part in the cluster.
+    /// Excludes this node from its cluster, because a leader has found that it runs on a copied data
+    /// directory: another process with the same node ID takes part in the cluster.
     pub async fn note_copy(&self) {
         self.step(Event::Copy).await;
     }
 
-    /// Builds this node's introduction, which describes its process and data to a peer. When replying to a peer's introduction,
-    /// pass the result of checking that introduction as `response`.
+    /// Builds this node's introduction, which describes its process and data to a peer. When replying to a
+    /// peer's introduction, pass the result of checking that introduction as `response`.
     pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
         Box::pin(async move {
             let committed = self.committed().await;
@@ -262,8 +272,8 @@ impl Guard {
         })
     }
 
-    /// Checks the introduction in which a peer describes its process and data. The peer is a member, or a machine that the
-    /// settings list. Returns whether the peer is accepted, and the response to send to it.
+    /// Checks the introduction in which a peer describes its process and data. The peer is a member, or a
+    /// machine that the settings list. Returns whether the peer is accepted, and the response to send to it.
     pub fn meet<'a>(
         &'a self,
         caller: Caller,
@@ -288,7 +298,8 @@ impl Guard {
         })
     }
 
-    /// Like [`Self::meet`], for the introduction in a hello: the handshake after which a connection carries Raft's messages.
+    /// Like [`Self::meet`], for the introduction in a hello: the handshake after which a connection carries
+    /// Raft's messages.
     ///
     /// # Errors
     /// The reason why the connection is refused.
@@ -302,10 +313,11 @@ impl Guard {
         Ok(response)
     }
 
-    /// Whether this node still accepts the peer with this key, which it accepted at their last hello (connection handshake).
+    /// Whether this node still accepts the peer with this key, which it accepted at their last hello
+    /// (connection handshake).
     ///
-    /// Call this after setting up a connection. If this node learns that the peer was rolled back, it closes only the open
-    /// connections, and so misses one that is still being set up.
+    /// Call this after setting up a connection. If this node learns that the peer was rolled back, it closes
+    /// only the open connections, and so misses one that is still being set up.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         self.lock().still_accepts(key)
     }
@@ -315,14 +327,14 @@ impl Guard {
         self.step(Event::Foreign(key, node_id, cluster_id)).await;
     }
 
-    /// Records that the member `by`, which runs a release older than 0.1.4, has refused this node because it considers this
-    /// node's data rolled back.
+    /// Records that the member `by`, which runs a release older than 0.1.4, has refused this node because it
+    /// considers this node's data rolled back.
     pub async fn note_refusal(&self, by: NodeId) {
         self.step(Event::Refused(by)).await;
     }
 
-    /// Records the log position and vote that a member reports to have on disk. Returns the furthest position that this member
-    /// has reported so far.
+    /// Records the log position and vote that a member reports to have on disk. Returns the furthest position
+    /// that this member has reported so far.
     pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: DurablePosition) -> DurablePosition {
         match self.step(Event::Told { key, boot, reached }).await {
             Some(Action::Remind(furthest)) => furthest,
@@ -330,24 +342,28 @@ impl Guard {
         }
     }
 
-    /// Records that this node has finished a round of introducing itself to the other nodes: each of them has answered or timed out.
+    /// Records that this node has finished a round of introducing itself to the other nodes: each of them has
+    /// answered or timed out.
     pub async fn has_asked(&self) {
         self.step(Event::Asked).await;
     }
 
-    /// Whether this node must also exchange introductions with the machines that its settings list, but that are not members.
+    /// Whether this node must also exchange introductions with the machines that its settings list, but that
+    /// are not members.
     pub fn asks_listed(&self) -> bool {
         self.lock().asks_all()
     }
 
-    /// Whether this node must exchange introductions (descriptions of process and data) with the member `key`, even if the two
-    /// are already connected. That is needed after this node has started, or has learned of a new rollback.
+    /// Whether this node must exchange introductions (descriptions of process and data) with the member
+    /// `key`, even if the two are already connected. That is needed after this node has started, or has
+    /// learned of a new rollback.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         let machine = self.lock();
         machine.asks_all() || machine.is_untold(key)
     }
 
-    /// Asks for the next round of introductions with the other nodes to start now, by waking the task that waits in `is_to_ask`.
+    /// Asks for the next round of introductions with the other nodes to start now, by waking the task that
+    /// waits in `is_to_ask`.
     pub fn ask_now(&self) {
         self.ask.notify_one();
     }
@@ -357,8 +373,8 @@ impl Guard {
         self.ask.notified().await;
     }
 
-    /// Stores the stage of the recovery check, and returns the previous stage. That check finds out whether `aspen-node recover`
-    /// has replaced this node's cluster with a new one.
+    /// Stores the stage of the recovery check, and returns the previous stage. That check finds out whether
+    /// `aspen-node recover` has replaced this node's cluster with a new one.
     pub fn set_recovery(&self, mut stage: recovery::watch::Stage) -> recovery::watch::Stage {
         self.stages.send_if_modified(|(_, recovery)| {
             std::mem::swap(recovery, &mut stage);
@@ -367,7 +383,8 @@ impl Guard {
         stage
     }
 
-    /// Whether this node has stopped serving, because a recovery (`aspen-node recover`) has replaced its cluster with a new one.
+    /// Whether this node has stopped serving, because a recovery (`aspen-node recover`) has replaced its
+    /// cluster with a new one.
     pub fn is_replaced(&self) -> bool {
         self.stages.borrow().1 == recovery::watch::Stage::Stopped
     }
@@ -377,8 +394,8 @@ impl Guard {
         self.step(Event::Removed(is_removed)).await;
     }
 
-    /// Whether this node is still believed to be removed from the cluster. That is so if the members had rejected it as removed
-    /// before this process started, and no peer handshake has succeeded since.
+    /// Whether this node is still believed to be removed from the cluster. That is so if the members had
+    /// rejected it as removed before this process started, and no peer handshake has succeeded since.
     pub fn was_removed(&self) -> bool {
         self.hellos.load(Ordering::Acquire) == 0 && self.lock().proofs().is_removed
     }
@@ -400,9 +417,9 @@ impl Guard {
             };
         let recorded = reader.admitted().unwrap_or_default();
         let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
-        // Find the incarnation (the ID of the data directory) that the peer should have. Normally the state records it. If the
-        // state has no members yet, use the incarnations that the initial members agreed on at bootstrap, unless the peer
-        // belongs to another cluster.
+        // Find the incarnation (the ID of the data directory) that the peer should have. Normally the state
+        // records it. If the state has no members yet, use the incarnations that the initial members agreed
+        // on at bootstrap, unless the peer belongs to another cluster.
         let founding = metadata.founding().filter(|founding| {
             recorded.is_empty() && other.cluster_id.is_none_or(|theirs| theirs == founding.cluster_id)
         });
@@ -428,8 +445,8 @@ impl Guard {
         }
     }
 
-    /// Awaits a disk read that a hello (peer handshake) needs. Gives up and returns `None` after a quarter of `ask_timeout`, so
-    /// that a node with a slow disk can still connect.
+    /// Awaits a disk read that a hello (peer handshake) needs. Gives up and returns `None` after a quarter of
+    /// `ask_timeout`, so that a node with a slow disk can still connect.
     async fn in_time<T>(&self, read: impl Future<Output = io::Result<T>>) -> Option<io::Result<T>> {
         tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()
     }
@@ -438,7 +455,8 @@ impl Guard {
         self.step_with(&self.own(), event).await
     }
 
-    /// Passes an event to the state machine, and carries out its actions. Returns the action that is the reply to the peer, if any.
+    /// Passes an event to the state machine, and carries out its actions. Returns the action that is the
+    /// reply to the peer, if any.
     async fn step_with(&self, own: &Own, event: Event<'_>) -> Option<Action> {
         let actions = {
             let mut machine = self.lock();
@@ -454,8 +472,8 @@ impl Guard {
             self.stages.send_if_modified(|(before, _)| std::mem::replace(before, stage) != stage);
             actions
         };
-        // Close connections first, before any action that waits for the disk. The caller may drop this future during that wait,
-        // and the connections must be closed even then.
+        // Close connections first, before any action that waits for the disk. The caller may drop this future
+        // during that wait, and the connections must be closed even then.
         actions.iter().for_each(|action| {
             if let Action::Disconnect(key) = action {
                 (self.parts.disconnect)(*key);
@@ -465,8 +483,8 @@ impl Guard {
         for action in actions {
             match action {
                 Action::Store if self.stage().is_excluded() => drop(self.store().await),
-                // Do not wait for the write, so that a failing disk cannot hold up the reply to the peer. The peer must get the
-                // proof of a rollback even then, because the peer stores that proof too.
+                // Do not wait for the write, so that a failing disk cannot hold up the reply to the peer. The
+                // peer must get the proof of a rollback even then, because the peer stores that proof too.
                 Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),
@@ -482,9 +500,9 @@ impl Guard {
         answer
     }
 
-    /// Spawns a task that writes the rollback proofs (evidence that a data directory was rolled back) to disk. The task
-    /// continues if the caller is dropped. If the write fails, the proofs stay in effect in memory, and the module `upkeep`
-    /// retries the write.
+    /// Spawns a task that writes the rollback proofs (evidence that a data directory was rolled back) to
+    /// disk. The task continues if the caller is dropped. If the write fails, the proofs stay in effect in
+    /// memory, and the module `upkeep` retries the write.
     fn store(&self) -> JoinHandle<()> {
         let storing = self.storing.clone();
         let machine = self.machine.clone();

@@ -1,4 +1,5 @@
-//! Raft consensus, built on openraft, and the guard that keeps a node with a rolled-back data directory from voting.
+//! Raft consensus, built on openraft, and the guard that keeps a node with a rolled-back data directory from
+//! voting.
 //!
 //! This crate must never import the network code: the crate `node` passes a network in.
 

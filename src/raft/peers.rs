@@ -1,4 +1,5 @@
-//! The `Peers` trait, through which the services ask the network about other nodes, and control which nodes may connect.
+//! The `Peers` trait, through which the services ask the network about other nodes, and control which nodes
+//! may connect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +20,12 @@ pub enum PriorKnowledge {
     Known,
 }
 
-/// Lets the services ask the network about other nodes, and control which nodes may connect. The default methods behave like a
-/// network that admits every node.
+/// Lets the services ask the network about other nodes, and control which nodes may connect. The default
+/// methods behave like a network that admits every node.
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
-    /// Allows `peer` to connect, and checks that it answers with the expected identity. If a previously unknown peer does not
-    /// answer, that permission is withdrawn. Returns within `timeout_ms`.
+    /// Allows `peer` to connect, and checks that it answers with the expected identity. If a previously
+    /// unknown peer does not answer, that permission is withdrawn. Returns within `timeout_ms`.
     ///
     /// # Errors
     ///
@@ -34,8 +35,8 @@ pub trait Peers: Send + Sync + 'static {
     /// Undoes `introduce`: stops accepting connections from `peer`, unless it has become a member.
     fn forget(&self, peer: &Peer);
 
-    /// Forgets each peer declared in the settings that conflicts with the given, newly admitted node. Two nodes conflict if they
-    /// have the same ID but different keys, or the same key but different IDs.
+    /// Forgets each peer declared in the settings that conflicts with the given, newly admitted node. Two
+    /// nodes conflict if they have the same ID but different keys, or the same key but different IDs.
     fn forget_conflicting(&self, _peer: &Peer) {}
 
     /// Connects to a member, unless a connection is open already. Returns whether the member was reached and
@@ -49,7 +50,8 @@ pub trait Peers: Send + Sync + 'static {
         BTreeSet::new()
     }
 
-    /// Returns the addresses of this node, and of each peer that has reported its own addresses since this process started.
+    /// Returns the addresses of this node, and of each peer that has reported its own addresses since this
+    /// process started.
     fn addresses(&self) -> Vec<Peer> {
         Vec::new()
     }
@@ -60,19 +62,21 @@ pub trait Peers: Send + Sync + 'static {
         None
     }
 
-    /// Why other members refuse this node, if they do. For example, it has lost data, or its build is too old.
+    /// Why other members refuse this node, if they do. For example, it has lost data, or its build is too
+    /// old.
     fn refusal(&self) -> Option<String> {
         self.guard()?.reason()
     }
 
-    /// Explains why this node cannot reach any peer, with advice for the operator. Returns `None` if no cause is known. Refusals
-    /// by other members are reported by `refusal` instead.
+    /// Explains why this node cannot reach any peer, with advice for the operator. Returns `None` if no cause
+    /// is known. Refusals by other members are reported by `refusal` instead.
     fn isolation_cause(&self) -> Option<String> {
         None
     }
 
-    /// Returns the process details (data directory ID, start count and boot ID) that this node last accepted from the peer with
-    /// this key, or `None` if it knows of none. For this node's own key, returns the details of this process.
+    /// Returns the process details (data directory ID, start count and boot ID) that this node last accepted
+    /// from the peer with this key, or `None` if it knows of none. For this node's own key, returns the
+    /// details of this process.
     fn process_of(&self, key: &PublicKey) -> Option<Process> {
         self.guard()?.process_of(key)
     }

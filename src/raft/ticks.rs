@@ -1,8 +1,8 @@
 //! Timers for periodic checks, aligned so that they fire together.
 //!
-//! A node runs dozens of periodic checks, and most of them cost less than waking a thread. To share the wakeups, each timer
-//! fires at multiples of its period, counted from a common origin. Timeouts and backoffs must not use these timers, because they
-//! may fire early.
+//! A node runs dozens of periodic checks, and most of them cost less than waking a thread. To share the
+//! wakeups, each timer fires at multiples of its period, counted from a common origin. Timeouts and backoffs
+//! must not use these timers, because they may fire early.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -18,8 +18,8 @@ pub fn align() {
     ORIGIN.get_or_init(Instant::now);
 }
 
-/// Returns a timer that ticks at once, and then once per `period`. The second tick may come early, to align the timer with the
-/// others. Missed ticks are dropped.
+/// Returns a timer that ticks at once, and then once per `period`. The second tick may come early, to align
+/// the timer with the others. Missed ticks are dropped.
 pub fn every(period: Duration) -> Interval {
     let (first, missed) = match ORIGIN.get() {
         Some(origin) => (*origin + round_down(origin.elapsed(), period), MissedTickBehavior::Skip),
@@ -30,7 +30,8 @@ pub fn every(period: Duration) -> Interval {
     ticks
 }
 
-/// Sleeps for about one `period`: the end is rounded to the nearest multiple of `period` since `ORIGIN`, if that is set.
+/// Sleeps for about one `period`: the end is rounded to the nearest multiple of `period` since `ORIGIN`, if
+/// that is set.
 pub fn pause(period: Duration) -> Sleep {
     match ORIGIN.get() {
         Some(origin) => tokio::time::sleep_until(*origin + end_of_pause(origin.elapsed(), period)),

@@ -1,13 +1,13 @@
-//! The actor that owns a Raft node. It manages the node's lifecycle and runs membership changes one at a time. It also runs the
-//! reconciler, which changes the membership automatically.
+//! The actor that owns a Raft node. It manages the node's lifecycle and runs membership changes one at a
+//! time. It also runs the reconciler, which changes the membership automatically.
 //!
-//! Reads and writes never pass through the actor's mailbox. The actor fails when Raft stops permanently. Its supervisor then
-//! ends the process, rather than leaving it running without Raft.
+//! Reads and writes never pass through the actor's mailbox. The actor fails when Raft stops permanently. Its
+//! supervisor then ends the process, rather than leaving it running without Raft.
 //!
 //! # Invariants
 //!
-//! The actor never waits for a membership change. While a change is in progress, the actor can therefore still be stopped, and
-//! can refuse a second change.
+//! The actor never waits for a membership change. While a change is in progress, the actor can therefore
+//! still be stopped, and can refuse a second change.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -51,7 +51,8 @@ impl RaftActor {
     }
 }
 
-/// The state of `RaftActor`: its Raft node, its background tasks, and the `Sequencer` that runs membership changes one at a time.
+/// The state of `RaftActor`: its Raft node, its background tasks, and the `Sequencer` that runs membership
+/// changes one at a time.
 pub struct RaftActorState {
     raft: RaftHandle,
     sequencer: Sequencer,
@@ -121,8 +122,9 @@ impl Actor for RaftActor {
 }
 
 async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
-    // Detect that Raft has stopped by waiting for its vote channel to close, which happens when Raft's core task ends. The
-    // metrics then hold the reason. The vote is watched instead of the metrics, because the metrics change with every append.
+    // Detect that Raft has stopped by waiting for its vote channel to close, which happens when Raft's core
+    // task ends. The metrics then hold the reason. The vote is watched instead of the metrics, because the
+    // metrics change with every append.
     let mut alive = raft.watch_vote_progress();
     while alive.changed().await.is_ok() {}
     let reason = match &raft.metrics().borrow_watched().running_state {

@@ -1,10 +1,11 @@
 //! Writes and reads the cluster's replicated audit log.
 //!
-//! An operation is recorded twice: before it begins, and again with its outcome. So it appears in the audit log even if this
-//! node dies or leaves the cluster in between. Routine backups are recorded only with their outcomes.
+//! An operation is recorded twice: before it begins, and again with its outcome. So it appears in the audit
+//! log even if this node dies or leaves the cluster in between. Routine backups are recorded only with their
+//! outcomes.
 //!
-//! An operation is never refused because its record cannot be written: operators must be able to act on a cluster in trouble.
-//! Every record also goes to this node's local log output.
+//! An operation is never refused because its record cannot be written: operators must be able to act on a
+//! cluster in trouble. Every record also goes to this node's local log output.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,19 +24,21 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
 
-/// How long an audited operation waits for one audit record to be committed. It writes two records: one for its start and one
-/// for its outcome.
+/// How long an audited operation waits for one audit record to be committed. It writes two records: one for
+/// its start and one for its outcome.
 const RECORD_WAIT_MS: u64 = 1_000;
 
-/// How long a background task keeps trying to write an operation's outcome to the audit log. It is long enough to outlast an election.
+/// How long a background task keeps trying to write an operation's outcome to the audit log. It is long
+/// enough to outlast an election.
 const RECORD_TIMEOUT_MS: u64 = 30_000;
 
-/// The most audit records that background tasks may be writing at once. A record beyond this limit goes only to this node's
-/// local log output.
+/// The most audit records that background tasks may be writing at once. A record beyond this limit goes only
+/// to this node's local log output.
 const PENDING_MAX_COUNT: usize = 256;
 
-/// A backup's audit record is ignored if its timestamp is more than this far ahead of the cluster's clock. Such a timestamp
-/// comes from a wrong clock. It would make the last backup look recent long after backups have stopped.
+/// A backup's audit record is ignored if its timestamp is more than this far ahead of the cluster's clock.
+/// Such a timestamp comes from a wrong clock. It would make the last backup look recent long after backups
+/// have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
 /// The action name in the audit record that `aspen-node recover` writes.
@@ -44,9 +47,9 @@ const RECOVERY_ACTION: &str = "recover";
 /// The actions of backups begin with this word. Only they can become routine, because they change nothing.
 const BACKUP_ACTION: &str = "backup";
 
-/// Each node records at most one catalog read per user in this interval. The catalog is the leases, users, roles and clients. A
-/// continuous backup (a backup chain) reads it every few seconds, and recording each read would make an idle cluster write
-/// all the time.
+/// Each node records at most one catalog read per user in this interval. The catalog is the leases, users,
+/// roles and clients. A continuous backup (a backup chain) reads it every few seconds, and recording each
+/// read would make an idle cluster write all the time.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.
@@ -59,8 +62,8 @@ pub struct AuditLog {
     /// Maps each user to when the user's last catalog read was recorded, to limit such records to one per
     /// `CATALOG_RECORD_INTERVAL_S`. The catalog is the leases, users, roles and clients.
     catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
-    /// Caches the last result of the method `last_backup_ms`: the time of the newest stored backup, or 0 if there was none. It
-    /// is `None` before the first result.
+    /// Caches the last result of the method `last_backup_ms`: the time of the newest stored backup, or 0 if
+    /// there was none. It is `None` before the first result.
     last_backup_ms: Arc<Mutex<Option<u64>>>,
 }
 
@@ -106,12 +109,14 @@ impl AuditLog {
         result
     }
 
-    /// Writes an audit record for an event that has already happened. Returns without waiting for the record to be committed.
+    /// Writes an audit record for an event that has already happened. Returns without waiting for the record
+    /// to be committed.
     pub fn note(&self, user: &str, action: &str, detail: &str) {
         self.record_later(self.log_event(user, action, detail));
     }
 
-    /// Writes an event that has already happened to this node's log output, and returns the record for the audit log.
+    /// Writes an event that has already happened to this node's log output, and returns the record for the
+    /// audit log.
     fn log_event(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
         let record = self.replica.audit_record(user, action, detail).done();
         log(&record);
@@ -127,8 +132,8 @@ impl AuditLog {
         self.routines.lock().expect("no holder panics")
     }
 
-    /// Records that a user has read the catalog (leases, users, roles and clients), which includes password hashes. Does nothing
-    /// if this node has recently recorded such a read by that user.
+    /// Records that a user has read the catalog (leases, users, roles and clients), which includes password
+    /// hashes. Does nothing if this node has recently recorded such a read by that user.
     pub fn note_catalog(&self, user: &str) {
         let mut readers = self.catalog_readers.lock().expect("no holder panics");
         readers.retain(|_, recorded| recorded.elapsed().as_secs() < CATALOG_RECORD_INTERVAL_S);
@@ -147,8 +152,9 @@ impl AuditLog {
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 
-    /// Returns the time of the last stored backup according to the audit log. Returns 0 if there is none, or none since the last
-    /// `aspen-node recover`. Returns `None` if the state is unreadable, or if this node is still replaying its log.
+    /// Returns the time of the last stored backup according to the audit log. Returns 0 if there is none, or
+    /// none since the last `aspen-node recover`. Returns `None` if the state is unreadable, or if this node
+    /// is still replaying its log.
     ///
     /// The result is cached, so that the next call reads only the audit records from that time on.
     pub async fn last_backup_ms(&self) -> Option<u64> {
@@ -159,8 +165,8 @@ impl AuditLog {
         let since_ms = self.known_backup_ms().filter(|known_ms| *known_ms <= until_ms).unwrap_or(0);
         let last = |action, since_ms: u64| self.replica.reader().last_audited_ms(action, since_ms..=until_ms);
         let stored_ms = last(AuditRecord::BACKUP_STORED, since_ms).await.ok()?.unwrap_or(since_ms);
-        // Ignore a backup that was taken before the last `aspen-node recover`. A recovery keeps the audit log, but such a backup
-        // belongs to the old, lost cluster.
+        // Ignore a backup that was taken before the last `aspen-node recover`. A recovery keeps the audit
+        // log, but such a backup belongs to the old, lost cluster.
         let is_of_lost_cluster = stored_ms > 0 && last(RECOVERY_ACTION, stored_ms).await.ok()?.is_some();
         let last_ms = Some(if is_of_lost_cluster { 0 } else { stored_ms });
         *self.last_backup_ms.lock().expect("no holder panics") = last_ms;

@@ -2,8 +2,8 @@
 
 use aspen_model::AuditRecord;
 
-/// Writes an audit record to this node's local log output. In the systemd journal, its parts appear as fields such as
-/// `ASPEN_AUDIT_USER`.
+/// Writes an audit record to this node's local log output. In the systemd journal, its parts appear as fields
+/// such as `ASPEN_AUDIT_USER`.
 pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
     let outcome = if outcome.is_empty() { "begun" } else { outcome };
     tracing::info!(

@@ -1,9 +1,10 @@
-//! Lets routine operations, such as hourly backups, share one audit record a day. With a record each, they would push
-//! all other records out of the audit log within months.
+//! Lets routine operations, such as hourly backups, share one audit record a day. With a record each, they
+//! would push all other records out of the audit log within months.
 //!
 //! # Invariants
 //!
-//! Operations share a record only if they have the same node, user and action, and have all succeeded or all failed.
+//! Operations share a record only if they have the same node, user and action, and have all succeeded or all
+//! failed.
 
 use std::collections::BTreeMap;
 

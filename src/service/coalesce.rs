@@ -1,8 +1,9 @@
 //! Batches requests to the leader: all waiting requests share one call, which is called a round.
 //!
-//! A request may use a round only if the round began after the request did. On a local network, the requests that arrive during
-//! a round wait for it to end, and share the next round. Between distant sites that wait would cost half a round trip on
-//! average, so there a new round starts while earlier rounds are still in flight.
+//! A request may use a round only if the round began after the request did. On a local network, the requests
+//! that arrive during a round wait for it to end, and share the next round. Between distant sites that wait
+//! would cost half a round trip on average, so there a new round starts while earlier rounds are still in
+//! flight.
 
 use std::time::Duration;
 
@@ -12,20 +13,21 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Under load, about this many rounds (batched calls to the leader) start per round trip time, as far as `SPACING_MIN` and
-/// `SPACING_MAX` allow. On average, a request waits half the time between two rounds.
+/// Under load, about this many rounds (batched calls to the leader) start per round trip time, as far as
+/// `SPACING_MIN` and `SPACING_MAX` allow. On average, a request waits half the time between two rounds.
 const ROUNDS_PER_ROUND_TRIP: u32 = 10;
 
-/// The minimum time between the starts of two overlapping rounds (batched calls to the leader). On a local network a round takes
-/// less than this, so rounds do not overlap and batches stay large.
+/// The minimum time between the starts of two overlapping rounds (batched calls to the leader). On a local
+/// network a round takes less than this, so rounds do not overlap and batches stay large.
 const SPACING_MIN: Duration = Duration::from_millis(2);
 
-/// The maximum spacing between the starts of overlapping rounds (batched calls to the leader). The spacing grows with the last
-/// round's duration, so this cap matters after a slow round, such as one that waited for an election.
+/// The maximum spacing between the starts of overlapping rounds (batched calls to the leader). The spacing
+/// grows with the last round's duration, so this cap matters after a slow round, such as one that waited for
+/// an election.
 const SPACING_MAX: Duration = Duration::from_millis(25);
 
-/// The most rounds (batched calls to the leader) that may be in flight at once. The limit is normally reached only while there
-/// is no leader to answer them.
+/// The most rounds (batched calls to the leader) that may be in flight at once. The limit is normally reached
+/// only while there is no leader to answer them.
 const IN_FLIGHT_MAX_COUNT: usize = 32;
 
 /// A request that waits for the next round, and the channel for its answer.
@@ -35,8 +37,8 @@ type Waiter<Q, A> = (Q, oneshot::Sender<Result<A, KvError>>);
 pub(super) struct Rounds<Q, A>(mpsc::Sender<Waiter<Q, A>>);
 
 impl<Q: Send + 'static, A: Send + 'static> Rounds<Q, A> {
-    /// Starts the task that runs the rounds. For each batch it calls `round`, which must return one answer for each request, in
-    /// the same order. The task ends when the returned value is dropped.
+    /// Starts the task that runs the rounds. For each batch it calls `round`, which must return one answer
+    /// for each request, in the same order. The task ends when the returned value is dropped.
     pub(super) fn start<F, R>(round: F) -> Self
     where
         F: Fn(Vec<Q>) -> R + Send + 'static,
@@ -93,8 +95,8 @@ fn spacing_after(round_trip: Duration) -> Duration {
     (round_trip / ROUNDS_PER_ROUND_TRIP).clamp(SPACING_MIN, SPACING_MAX)
 }
 
-/// Awaits `round`, the call for one batch of requests, and sends each waiter its answer or the call's error. Returns how long
-/// the call took.
+/// Awaits `round`, the call for one batch of requests, and sends each waiter its answer or the call's error.
+/// Returns how long the call took.
 async fn answer<A>(
     round: impl Future<Output = Result<Vec<A>, KvError>>,
     senders: Vec<oneshot::Sender<Result<A, KvError>>>,

@@ -1,9 +1,10 @@
-//! Diagnoses the cluster from the members' reports: which failures it would survive, and what the operator should change.
+//! Diagnoses the cluster from the members' reports: which failures it would survive, and what the operator
+//! should change.
 //!
-//! `aspen doctor`, the web console and a metrics gauge all show the result of [`diagnose`], which needs no leader and calls no
-//! node. The submodule `topology` computes whether a quorum is left after a member or a relay fails. The submodule `findings`
-//! lists the problems. These include problems reported by the members, and by the leader's reconciler, which changes the
-//! membership automatically.
+//! `aspen doctor`, the web console and a metrics gauge all show the result of [`diagnose`], which needs no
+//! leader and calls no node. The submodule `topology` computes whether a quorum is left after a member or a
+//! relay fails. The submodule `findings` lists the problems. These include problems reported by the members,
+//! and by the leader's reconciler, which changes the membership automatically.
 
 mod access;
 mod advice;
@@ -22,8 +23,8 @@ pub use self::access::Fingerprints;
 pub use self::topology::Occupant;
 use self::topology::{Node, Outage, Topology};
 
-/// Diagnoses the cluster from the viewpoint of node `own`. A member with no report in `answers` counts as down. The exception is
-/// a member that is known to follow the leader and merely has no connection to `own`.
+/// Diagnoses the cluster from the viewpoint of node `own`. A member with no report in `answers` counts as
+/// down. The exception is a member that is known to follow the leader and merely has no connection to `own`.
 ///
 /// `occupants` says what runs at the addresses of unreachable members, as far as that is known.
 pub fn diagnose(
@@ -77,8 +78,8 @@ pub fn diagnose(
     }
 }
 
-/// Converts a member's `ClusterStatus` to a `NodeReport`. `version` is set to this build's version, and the other fields that
-/// the status lacks are left empty or zero.
+/// Converts a member's `ClusterStatus` to a `NodeReport`. `version` is set to this build's version, and the
+/// other fields that the status lacks are left empty or zero.
 pub fn report_of(status: ClusterStatus) -> NodeReport {
     NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -1,5 +1,5 @@
-//! Serves the requests that reach this node because it is the leader. They are forwarded by other members, or passed on by a
-//! control actor (the task that handles administrative calls, such as membership changes).
+//! Serves the requests that reach this node because it is the leader. They are forwarded by other members, or
+//! passed on by a control actor (the task that handles administrative calls, such as membership changes).
 
 pub(crate) mod lagging_member_reads;
 
@@ -34,17 +34,20 @@ pub struct ForwardedRequests {
     pub(super) state: Arc<ReplicatedState>,
     pub(super) audit: AuditLog,
     pub(super) reads: Arc<ServedReads>,
-    /// Moves the validation of large writes, and the start of reads with many operations, to blocking threads.
+    /// Moves the validation of large writes, and the start of reads with many operations, to blocking
+    /// threads.
     pub(super) offload: Offload,
     pub(super) in_flight_max_bytes: usize,
 }
 
 impl ForwardedRequests {
-    /// Forwards a machine's request for a node ID to the leader, which may be this node, and returns the leader's decision.
+    /// Forwards a machine's request for a node ID to the leader, which may be this node, and returns the
+    /// leader's decision.
     ///
     /// # Errors
     ///
-    /// An error if no leader answers. [`ClusterError::JoinRefused`] if the machine presents a secret that is already used up.
+    /// An error if no leader answers. [`ClusterError::JoinRefused`] if the machine presents a secret that is
+    /// already used up.
     pub fn apply(&self, call: ApplyCall) -> BoxFuture<'_, Result<Decision, ClusterError>> {
         Box::pin(async move {
             let request = ForwardRequest::Apply(Box::new(call));
@@ -73,12 +76,12 @@ impl ForwardedRequests {
         Box::pin(self.offload.run(async move { Self::check_request(&state, &proposal, until).await })).await?
     }
 
-    /// Validates a write that another member has encoded, possibly with a different build. Returns the write's deadline, and
-    /// whether the write has a nonce. A nonce means that the forwarding follower answers its client as soon as it has applied
-    /// the write, without waiting for the leader's reply.
+    /// Validates a write that another member has encoded, possibly with a different build. Returns the
+    /// write's deadline, and whether the write has a nonce. A nonce means that the forwarding follower
+    /// answers its client as soon as it has applied the write, without waiting for the leader's reply.
     ///
-    /// Without this check, the log could get an entry that cannot be applied. That entry would stop every member, and stop them
-    /// again after each restart.
+    /// Without this check, the log could get an entry that cannot be applied. That entry would stop every
+    /// member, and stop them again after each restart.
     async fn check_request(
         state: &ReplicatedState,
         proposal: &Proposal,
@@ -91,15 +94,15 @@ impl ForwardedRequests {
         }
         let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         let (request, trailer) = (&logged.request, logged.trailer);
-        // Refuse a request that already has a timestamp, or the random salt that goes with one. The leader appends these fields
-        // itself, and no member could decode an entry that has them twice.
+        // Refuse a request that already has a timestamp, or the random salt that goes with one. The leader
+        // appends these fields itself, and no member could decode an entry that has them twice.
         if trailer.proposed_at_ms != 0 || trailer.salt != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
         let checked = match trailer.original_bytes {
             0 => request.validate(),
-            // Decompress the request to validate it. The decompressed copy can be far larger than the message, so it is dropped
-            // before any wait.
+            // Decompress the request to validate it. The decompressed copy can be far larger than the
+            // message, so it is dropped before any wait.
             _ => compression::expand(logged.clone()).map_err(|error| refusal(error.to_string()))?.validate(),
         };
         checked.map_err(|error| refusal(error.to_string()))?;
@@ -113,8 +116,8 @@ impl ForwardHandler for ForwardedRequests {
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
         let route = self.replica.route();
         let request = match request {
-            // Only starting a read requires this node to lead. Requests on the cursor of a read in progress are served even
-            // after the leadership has moved.
+            // Only starting a read requires this node to lead. Requests on the cursor of a read in progress
+            // are served even after the leadership has moved.
             ForwardRequest::Read(read)
                 if route == Route::Local
                     || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
@@ -155,8 +158,8 @@ impl ForwardHandler for ForwardedRequests {
                 let mut is_distant = false;
                 if let ForwardRequest::Propose(proposal) = &request {
                     (until, is_distant) = self.check_proposal(proposal, until).await?;
-                    // Send the next commit notification promptly. The forwarding follower does not reply to its client until it
-                    // has applied the write, or `OWN_APPLY_TIMEOUT_MS` has passed.
+                    // Send the next commit notification promptly. The forwarding follower does not reply to
+                    // its client until it has applied the write, or `OWN_APPLY_TIMEOUT_MS` has passed.
                     self.replica.consensus.commit_notifier.expect_reader();
                 }
                 let _announcing = is_distant.then(|| distant_writes.announce());
@@ -198,8 +201,8 @@ impl ForwardHandler for ForwardedRequests {
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
         // The request is safe to send again, because joining again with the same ticket changes nothing.
         let repeatable = true;
-        // Without `call.info`, the leader only assigns an ID, which takes one write. With it, the leader adds the member and
-        // waits for it to catch up, which needs the longer timeout.
+        // Without `call.info`, the leader only assigns an ID, which takes one write. With it, the leader adds
+        // the member and waits for it to catch up, which needs the longer timeout.
         let bound_ms = match call.info {
             None => limits::REQUEST_TIMEOUT_MS,
             Some(_) => limits::MEMBERSHIP_TIMEOUT_MS,

@@ -1,5 +1,5 @@
-//! Serves clients' reads and writes of keys. It enforces the limits on requests and memory, and refuses features that the
-//! cluster version does not support yet.
+//! Serves clients' reads and writes of keys. It enforces the limits on requests and memory, and refuses
+//! features that the cluster version does not support yet.
 
 use std::borrow::Borrow;
 use std::pin::pin;
@@ -34,16 +34,16 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, deadline_of, left, millis};
 
-/// A reply up to this size needs no reservation from the reply memory pool, because its HTTP/2 stream alone takes about as much
-/// memory.
+/// A reply up to this size needs no reservation from the reply memory pool, because its HTTP/2 stream alone
+/// takes about as much memory.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 
-/// After a restart, a stale read waits at most this long for the leader's commit index. The wait is short, because liveness
-/// probes use stale reads, and often allow only a second.
+/// After a restart, a stale read waits at most this long for the leader's commit index. The wait is short,
+/// because liveness probes use stale reads, and often allow only a second.
 const RESTART_LEADER_WAIT_MS: u64 = 500;
 
-/// Serves the reads and writes of this node's clients. For a transaction, the caller must first reserve the memory of its
-/// operations ([`ReplyMemory::reserve_operations`]).
+/// Serves the reads and writes of this node's clients. For a transaction, the caller must first reserve the
+/// memory of its operations ([`ReplyMemory::reserve_operations`]).
 pub struct KvService {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
@@ -75,8 +75,8 @@ impl KvService {
         self.backups.begin(origin, Some(revision), format).await
     }
 
-    /// Reads the catalog (the leases, users, roles and clients) linearizably. If its checksum equals `known`, the caller already
-    /// has it, and the reply leaves the contents out.
+    /// Reads the catalog (the leases, users, roles and clients) linearizably. If its checksum equals `known`,
+    /// the caller already has it, and the reply leaves the contents out.
     ///
     /// # Errors
     /// Those of a read.
@@ -102,12 +102,14 @@ impl KvService {
         self.replica.limits
     }
 
-    /// Returns the memory pools from which requests reserve memory for their transaction operations and their replies.
+    /// Returns the memory pools from which requests reserve memory for their transaction operations and their
+    /// replies.
     pub fn reply_memory(&self) -> &Arc<ReplyMemory> {
         &self.replies
     }
 
-    /// Reads a range as etcd does: the reply is not cut to a page size, and its count of the keys in the range is exact.
+    /// Reads a range as etcd does: the reply is not cut to a page size, and its count of the keys in the
+    /// range is exact.
     ///
     /// # Errors
     /// Those of [`KeyValueStore::read`].
@@ -122,8 +124,8 @@ impl KvService {
         }
     }
 
-    /// Runs a put, a delete or a transaction with etcd's semantics. A read-only transaction is answered without a Raft log
-    /// entry, unless it has a session (with which the cluster recognizes retries).
+    /// Runs a put, a delete or a transaction with etcd's semantics. A read-only transaction is answered
+    /// without a Raft log entry, unless it has a session (with which the cluster recognizes retries).
     ///
     /// # Errors
     ///
@@ -175,8 +177,8 @@ impl KvService {
         Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
     }
 
-    /// If `error` comes from a limit that applies only under cluster version 1, replaces it with an error saying that the
-    /// request needs cluster version 2. Other errors are returned unchanged.
+    /// If `error` comes from a limit that applies only under cluster version 1, replaces it with an error
+    /// saying that the request needs cluster version 2. Other errors are returned unchanged.
     fn blame_version(&self, error: KvError, request: &Request) -> KvError {
         let is_of_limit = matches!(
             error,
@@ -207,7 +209,8 @@ impl KvService {
         }
     }
 
-    /// Writes a validated request through the log, and reserves memory for its reply. Returns its log index and reply.
+    /// Writes a validated request through the log, and reserves memory for its reply. Returns its log index
+    /// and reply.
     async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
         let replies = &self.replies;
         let reserved = replies.reserve_for_write(request).await?;
@@ -216,7 +219,8 @@ impl KvService {
         let bytes = prost::Message::encoded_len(&reply);
         let reserved = match reserved {
             _ if bytes <= UNCOUNTED_MAX_BYTES => None,
-            // The write has already taken effect, so its reply is sent even if no memory can be reserved for it.
+            // The write has already taken effect, so its reply is sent even if no memory can be reserved for
+            // it.
             None => replies.small.reserve(bytes).await.ok(),
             reserved => reserved,
         };
@@ -224,8 +228,8 @@ impl KvService {
         Ok((index, WriteReply { reply, share }))
     }
 
-    /// Waits until this node's state is recent enough to answer a query, and returns `None`. If this node lags, it also asks the
-    /// leader, and may return the leader's answer instead.
+    /// Waits until this node's state is recent enough to answer a query, and returns `None`. If this node
+    /// lags, it also asks the leader, and may return the leader's answer instead.
     async fn await_readable(
         &self,
         is_serializable: bool,
@@ -235,9 +239,10 @@ impl KvService {
         if is_serializable {
             self.ensure_readable()?;
             self.ensure_caught_up_since_start().await?;
-            // This node may already have given a client a reply from the leader, with a revision that this node has not applied
-            // yet. If so, wait until that revision is applied or the leader answers the read, so that the client never sees
-            // revisions go backwards. A node that is cut off from the leader serves its older state anyway.
+            // This node may already have given a client a reply from the leader, with a revision that this
+            // node has not applied yet. If so, wait until that revision is applied or the leader answers the
+            // read, so that the client never sees revisions go backwards. A node that is cut off from the
+            // leader serves its older state anyway.
             let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
@@ -258,11 +263,11 @@ impl KvService {
         self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
     }
 
-    /// Asks the leader to run `query`, and returns an answer that holds the first chunk of keys. Returns `None` if no usable
-    /// answer arrives.
+    /// Asks the leader to run `query`, and returns an answer that holds the first chunk of keys. Returns
+    /// `None` if no usable answer arrives.
     async fn ask_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
-        // Hold this permit until memory is reserved for the leader's response. That limits how many responses are in memory
-        // without a reservation.
+        // Hold this permit until memory is reserved for the leader's response. That limits how many responses
+        // are in memory without a reservation.
         let _turn = self.leader_reads.begins.acquire().await.ok()?;
         let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
             Ok(found) => found,
@@ -277,8 +282,8 @@ impl KvService {
         query.is_answered_by(&answer.response).then_some(Ok(answer))
     }
 
-    /// Refuses a read of this node's own state if the node is not a member or is still recovering. Unless the cluster is new, it
-    /// also refuses the read if the node has applied nothing yet.
+    /// Refuses a read of this node's own state if the node is not a member or is still recovering. Unless the
+    /// cluster is new, it also refuses the read if the node has applied nothing yet.
     fn ensure_readable(&self) -> Result<(), KvError> {
         if !observe::with_metrics(&self.replica.raft, observe::is_initialized) {
             return Err(KvError::NotInitialized);
@@ -287,12 +292,13 @@ impl KvService {
         if !self.replica.is_recovered() {
             return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
         }
-        // A node that has applied nothing may answer only if the cluster is new. A membership with a log index above 0 shows
-        // that the cluster is not new. The state can still be empty then, because Raft adopts a snapshot's membership before the
-        // snapshot is installed.
+        // A node that has applied nothing may answer only if the cluster is new. A membership with a log
+        // index above 0 shows that the cluster is not new. The state can still be empty then, because Raft
+        // adopts a snapshot's membership before the snapshot is installed.
         let has_history = |metrics: &observe::Metrics| {
             metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
-                // Indexes 0 and 1 hold no keys: they are a new cluster's membership and its first leader's empty entry.
+                // Indexes 0 and 1 hold no keys: they are a new cluster's membership and its first leader's
+                // empty entry.
                 || metrics.last_log_index > Some(1)
         };
         if self.replica.reader.applied_index().is_none()
@@ -303,8 +309,9 @@ impl KvService {
         Ok(())
     }
 
-    /// Keeps stale reads from going backwards after a restart. The restarted node's state may be older than a revision that it
-    /// returned before. So this waits up to `RESTART_LEADER_WAIT_MS` for the state to catch up, and otherwise refuses the read.
+    /// Keeps stale reads from going backwards after a restart. The restarted node's state may be older than a
+    /// revision that it returned before. So this waits up to `RESTART_LEADER_WAIT_MS` for the state to catch
+    /// up, and otherwise refuses the read.
     async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
         if self.state.lag.has_caught_up_since_start() {
             return Ok(());
@@ -321,8 +328,9 @@ impl KvService {
         self.answer(Arc::new(query), deadline()).await
     }
 
-    /// Runs a query on this node's state. For a long result, the answer holds only the first keys, and the rest are read later.
-    /// If no memory is free for the response, the query is repeated after memory has been reserved.
+    /// Runs a query on this node's state. For a long result, the answer holds only the first keys, and the
+    /// rest are read later. If no memory is free for the response, the query is repeated after memory has
+    /// been reserved.
     async fn answer(
         &self,
         query: impl Borrow<Query> + Clone + Send + Sync + 'static,
@@ -347,8 +355,8 @@ impl KvService {
     }
 }
 
-/// Returns the request's transaction if it only reads, and so need not enter the log. A request with a session always enters the
-/// log, so that a retry gets the same reply.
+/// Returns the request's transaction if it only reads, and so need not enter the log. A request with a
+/// session always enters the log, so that a retry gets the same reply.
 fn as_read(request: &mut Request) -> Option<&mut TxnRequest> {
     match &mut request.op {
         Some(Op::Txn(txn)) if request.session.is_none() && txn.only_reads() => Some(txn),
@@ -372,8 +380,8 @@ impl KeyValueStore for KvService {
         if let Some(txn) = as_read(&mut request) {
             let answer = Box::pin(self.read_txn(txn.clone())).await?;
             match Box::pin(answer.into_whole()).await {
-                // A range is too large for the reply. Fall through and run the transaction as a write through the Raft log. That
-                // path truncates such ranges instead of failing.
+                // A range is too large for the reply. Fall through and run the transaction as a write through
+                // the Raft log. That path truncates such ranges instead of failing.
                 Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
                 whole => return whole.map(reply_of_txn),
             }
@@ -397,8 +405,8 @@ impl KeyValueStore for KvService {
                 let views = &self.state.router.views;
                 views.note_stale_read();
                 views.note_own_confirmation().await;
-                // Read `fresh_at`, the time as of which the state is current, before running the query. Entries that are applied
-                // in between can only make the answer fresher than reported.
+                // Read `fresh_at`, the time as of which the state is current, before running the query.
+                // Entries that are applied in between can only make the answer fresher than reported.
                 (Some(views.fresh_at()), self.answer(query, until).await?)
             }
             None => (None, self.answer(query, until).await?),

@@ -1,5 +1,5 @@
-//! The work that only the leader does: it appends writes to the log, and confirms its leadership with a majority. The submodules
-//! build on that to expire leases, change the membership and transfer leadership.
+//! The work that only the leader does: it appends writes to the log, and confirms its leadership with a
+//! majority. The submodules build on that to expire leases, change the membership and transfer leadership.
 
 mod disk_admission;
 mod grants;
@@ -32,8 +32,8 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::{REQUEST_RETRY_INTERVAL_MS, stopping};
 
-/// Proposes writes, and confirms the leadership for linearizable reads, while this node leads. If the node does not lead, a
-/// request fails without effect.
+/// Proposes writes, and confirms the leadership for linearizable reads, while this node leads. If the node
+/// does not lead, a request fails without effect.
 pub(super) struct Leader {
     pub(super) replica: Arc<Replica>,
     pub(super) disk_admission: DiskAdmission,
@@ -85,8 +85,8 @@ impl Leader {
         }
     }
 
-    /// Like [`Self::propose`], for a write that is allowed to run longer than the usual request timeout. Once that usual timeout
-    /// has passed, this gives up if the leader has lost its quorum.
+    /// Like [`Self::propose`], for a write that is allowed to run longer than the usual request timeout. Once
+    /// that usual timeout has passed, this gives up if the leader has lost its quorum.
     pub(super) async fn propose_long(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
         let quorum_lost = async {
             let usual = tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS));
@@ -99,8 +99,8 @@ impl Leader {
         }
     }
 
-    /// Adds the current time to a proposal, proposes it, and returns Raft's answer. Times are whole seconds, so none is added if
-    /// an entry with the current second has already been applied.
+    /// Adds the current time to a proposal, proposes it, and returns Raft's answer. Times are whole seconds,
+    /// so none is added if an entry with the current second has already been applied.
     async fn write_with_time(
         &self,
         mut proposal: Proposal,
@@ -117,13 +117,14 @@ impl Leader {
         written
     }
 
-    /// Confirms with a majority that this node leads, and returns the log index that a read must wait for. `asker` is the
-    /// follower that forwarded the read, with its vote. If that vote is for this leader, the follower counts towards the
-    /// majority.
+    /// Confirms with a majority that this node leads, and returns the log index that a read must wait for.
+    /// `asker` is the follower that forwarded the read, with its vote. If that vote is for this leader, the
+    /// follower counts towards the majority.
     pub(super) async fn read_index_here(&self, asker: Option<(NodeId, Vote)>) -> Attempt<u64> {
         let (Replica { raft, timings, .. }, read_quorum) = (&*self.replica, &self.read_quorum);
-        // This call to openraft only checks that this node leads, and that a majority has answered within the leader's lease.
-        // The voters confirm the leadership for this particular read further down, through `read_quorum`.
+        // This call to openraft only checks that this node leads, and that a majority has answered within the
+        // leader's lease. The voters confirm the leadership for this particular read further down, through
+        // `read_quorum`.
         let within_lease = LinearizerOption::new(None, false);
         let read_log_id = match raft.get_read_linearizer(within_lease).await {
             Ok(linearizer) => linearizer.read_log_id(),
@@ -136,8 +137,8 @@ impl Leader {
         let announced = announced.filter(|_| {
             !aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::ReadIndexTooLow)
         });
-        // The read must also wait for the entries that this leader has announced as flushed. A follower may commit those entries
-        // and reply to its clients before the leader knows that they are committed.
+        // The read must also wait for the entries that this leader has announced as flushed. A follower may
+        // commit those entries and reply to its clients before the leader knows that they are committed.
         let read_index = read_log_id.index().max(announced.unwrap_or(0));
         let vote = Vote::new_committed(leader.term, leader.node_id);
         let follows = asker.filter(|(_, vote)| *vote.leader_id() == leader).map(|(asker, _)| asker);
@@ -152,9 +153,9 @@ impl Leader {
         }
     }
 
-    /// Waits until this node has had no quorum for twice `quorum_lost_after_ms`. `observe::route` takes one such period to
-    /// notice the loss. This function then waits for a second one, to give the majority time to come back. If this node stops
-    /// leading, the function returns one period after that at the latest.
+    /// Waits until this node has had no quorum for twice `quorum_lost_after_ms`. `observe::route` takes one
+    /// such period to notice the loss. This function then waits for a second one, to give the majority time
+    /// to come back. If this node stops leading, the function returns one period after that at the latest.
     pub(super) async fn quorum_lost(&self) {
         let patience = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let mut since = None;

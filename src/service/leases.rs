@@ -1,4 +1,5 @@
-//! Serves clients' lease calls on any member: renewing a lease, and querying its remaining time and its attached keys.
+//! Serves clients' lease calls on any member: renewing a lease, and querying its remaining time and its
+//! attached keys.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,19 +18,20 @@ use crate::routing::replicated_state::ReplicatedState;
 use crate::routing::router::Router;
 use crate::{deadline, kv_error, left, millis, unreadable};
 
-/// How long a request to revoke a lease waits for the leader to delete the lease's remaining keys. That can take several log
-/// entries, each of which deletes about a million keys.
+/// How long a request to revoke a lease waits for the leader to delete the lease's remaining keys. That can
+/// take several log entries, each of which deletes about a million keys.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
-/// The minimum bytes per key in the estimate of the memory needed to return a lease's keys as JSON. Even a short key takes this
-/// much, because each key becomes a separate JSON value.
+/// The minimum bytes per key in the estimate of the memory needed to return a lease's keys as JSON. Even a
+/// short key takes this much, because each key becomes a separate JSON value.
 const JSON_KEY_MIN_BYTES: usize = 32;
 
 /// The details of a lease that a client receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     pub time: LeaseTime,
-    /// The keys attached to the lease, in encoded form; [`keys_in`] decodes them. Empty unless the client asked for the keys.
+    /// The keys attached to the lease, in encoded form; [`keys_in`] decodes them. Empty unless the client
+    /// asked for the keys.
     pub encoded_keys: Vec<u8>,
     /// The memory reservation for `encoded_keys`.
     pub share: ReplyShare,
@@ -40,8 +42,8 @@ pub struct Leases {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     replies: Arc<ReplyMemory>,
-    /// Batches lease renewals. Each request is a lease ID. Its answer is the time to live in seconds, or 0 if the lease does not
-    /// exist.
+    /// Batches lease renewals. Each request is a lease ID. Its answer is the time to live in seconds, or 0 if
+    /// the lease does not exist.
     renewals: Rounds<i64, u64>,
 }
 
@@ -59,11 +61,12 @@ async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> 
     }
 }
 
-/// Corrects this node's lease timers by asking the leader how long each lease has gone without a renewal. It does so each time
-/// the node has loaded the leases from disk or from a snapshot. Runs until `router` is dropped.
+/// Corrects this node's lease timers by asking the leader how long each lease has gone without a renewal. It
+/// does so each time the node has loaded the leases from disk or from a snapshot. Runs until `router` is
+/// dropped.
 ///
-/// Loading the leases restarts their timers. Without this correction, members that restart one after another would keep an
-/// abandoned lease alive.
+/// Loading the leases restarts their timers. Without this correction, members that restart one after another
+/// would keep an abandoned lease alive.
 pub(super) async fn learn_idle_times(router: Weak<Router>) {
     while let Some(router) = router.upgrade() {
         let replica = &router.replica;
@@ -111,11 +114,13 @@ impl Leases {
         }
     }
 
-    /// Returns the remaining time of a lease, and its keys if `with_keys` is set. Returns `None` if the lease does not exist.
+    /// Returns the remaining time of a lease, and its keys if `with_keys` is set. Returns `None` if the lease
+    /// does not exist.
     ///
     /// # Errors
     ///
-    /// [`KvError`], if no leader confirms the request, or if the keys cannot be read or are too large for one reply.
+    /// [`KvError`], if no leader confirms the request, or if the keys cannot be read or are too large for one
+    /// reply.
     pub async fn get(&self, id: i64, with_keys: bool) -> Result<Option<LeaseView>, KvError> {
         let until = deadline();
         let request = ForwardRequest::LeaseTime(id);
@@ -141,8 +146,8 @@ impl Leases {
         Err(KvError::RangeTooLarge { max_bytes: *lease_keys_max_bytes })
     }
 
-    /// Checks that a lease's keys are small enough in total to be written as JSON, which takes several times the memory of
-    /// `encoded_keys`.
+    /// Checks that a lease's keys are small enough in total to be written as JSON, which takes several times
+    /// the memory of `encoded_keys`.
     ///
     /// # Errors
     /// [`KvError::RangeTooLarge`].
@@ -155,8 +160,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Returns a sample of a lease's keys for a permission check. The sample is enough to decide whether all keys of the lease
-    /// lie within the permitted `ranges`. It comes from this node's state, which may lag.
+    /// Returns a sample of a lease's keys for a permission check. The sample is enough to decide whether all
+    /// keys of the lease lie within the permitted `ranges`. It comes from this node's state, which may lag.
     ///
     /// # Errors
     /// [`KvError`], if the disk fails or hangs.
@@ -167,10 +172,11 @@ impl Leases {
             .map_err(unreadable)
     }
 
-    /// Waits until the leader has deleted the remaining keys of a lease whose revocation began at `revoked_at`. Returns a
-    /// revision at which all those keys are gone.
+    /// Waits until the leader has deleted the remaining keys of a lease whose revocation began at
+    /// `revoked_at`. Returns a revision at which all those keys are gone.
     ///
-    /// Call this instead of revoking the lease again, because a second revocation could end a new lease with the same ID.
+    /// Call this instead of revoking the lease again, because a second revocation could end a new lease with
+    /// the same ID.
     ///
     /// # Errors
     ///
@@ -181,8 +187,8 @@ impl Leases {
             while reader.revision() < revoked_at || reader.leases().is_ending(id) {
                 tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
             }
-            // The loop above ends when the lease's timer disappears, which is a moment before readers can see the deletion of
-            // its keys. So catch up with the leader once more, to make the deletion visible.
+            // The loop above ends when the lease's timer disappears, which is a moment before readers can see
+            // the deletion of its keys. So catch up with the leader once more, to make the deletion visible.
             self.state.catch_up().await
         };
         match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {

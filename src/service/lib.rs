@@ -1,16 +1,18 @@
-//! The services that a member provides on top of Raft. [`Services::start`] builds them in order, each from the lower-level ones.
+//! The services that a member provides on top of Raft. [`Services::start`] builds them in order, each from
+//! the lower-level ones.
 //!
-//! Any member accepts any request. If a request needs the leader, the member forwards it, and retries only when a retry is
-//! certain to be harmless. The services must never resend a write if it could then take effect twice. They must never answer a
-//! linearizable read from a state that may lack committed writes.
+//! Any member accepts any request. If a request needs the leader, the member forwards it, and retries only
+//! when a retry is certain to be harmless. The services must never resend a write if it could then take
+//! effect twice. They must never answer a linearizable read from a state that may lack committed writes.
 //!
 //! # Invariants
 //!
 //! - An ordinary request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within
-//!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and a write that may delete many keys within [`limits::LARGE_DELETE_TIMEOUT_MS`]. Some
-//!   steps have their own timeouts, such as waiting for memory, sending each chunk of a long reply, and waiting for the deletion
-//!   of a revoked lease's remaining keys.
-//! - A write without a session is delivered at most once, because only a session lets the cluster recognize a retry.
+//!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and a write that may delete many keys within
+//!   [`limits::LARGE_DELETE_TIMEOUT_MS`]. Some steps have their own timeouts, such as waiting for memory,
+//!   sending each chunk of a long reply, and waiting for the deletion of a revoked lease's remaining keys.
+//! - A write without a session is delivered at most once, because only a session lets the cluster recognize a
+//!   retry.
 //! - A forwarded request is never forwarded again.
 
 #[cfg(not(madsim))]
@@ -89,11 +91,12 @@ pub struct ServiceParts {
     pub forwarder: Arc<dyn Forwarder>,
     /// What the network knows about other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Sends administrative calls, such as membership changes, to the actor that handles them on the target member. If it is
-    /// `None`, as in the simulation, those calls are served directly or forwarded like other requests.
+    /// Sends administrative calls, such as membership changes, to the actor that handles them on the target
+    /// member. If it is `None`, as in the simulation, those calls are served directly or forwarded like other
+    /// requests.
     pub control: Option<Arc<dyn ControlPlane>>,
-    /// This node's consensus state besides openraft's own: its contact with the leader, the progress of elections, and how stale
-    /// its applied state may be.
+    /// This node's consensus state besides openraft's own: its contact with the leader, the progress of
+    /// elections, and how stale its applied state may be.
     pub consensus: Arc<ConsensusState>,
     /// Confirms with a majority that this node leads, once for each batch of linearizable reads.
     pub read_quorum: ReadQuorum,
@@ -107,7 +110,8 @@ pub struct ServiceParts {
     pub memory: MemorySizes,
 }
 
-/// The services of one member. The fields are ordered from the lowest layer to the highest. Clones share the services.
+/// The services of one member. The fields are ordered from the lowest layer to the highest. Clones share the
+/// services.
 #[derive(Clone)]
 pub struct Services {
     /// This member's Raft node, state and disk.
@@ -118,7 +122,8 @@ pub struct Services {
     pub lease_keeper: Arc<LeaseKeeper>,
     /// Changes members and join tickets while this node leads.
     pub reconfiguration: Arc<Reconfiguration>,
-    /// Runs requests through the Raft log, and waits for this node's state to catch up so that reads are linearizable.
+    /// Runs requests through the Raft log, and waits for this node's state to catch up so that reads are
+    /// linearizable.
     pub state: Arc<ReplicatedState>,
     /// Sends reads to the leader while this member's own state lags.
     pub leader_reads: Arc<LeaderReads>,
@@ -211,8 +216,9 @@ impl Services {
             state: state.clone(),
             audit: audit.clone(),
             offload: Default::default(),
-            // Limit the requests in flight on one stream from another member to a quarter of `input_bytes`, the memory for
-            // request bodies. Small and large bodies each get half of that memory, and one stream may use half of such a share.
+            // Limit the requests in flight on one stream from another member to a quarter of `input_bytes`,
+            // the memory for request bodies. Small and large bodies each get half of that memory, and one
+            // stream may use half of such a share.
             in_flight_max_bytes: memory.input_bytes / 4,
             reads,
         };

@@ -57,9 +57,9 @@ impl RaftCluster {
         Self { replica: state.replica.clone(), state, metadata, own, founding: None }
     }
 
-    /// Marks this node as one that must not create a cluster alone, because it bootstraps together with others or joins an
-    /// existing cluster. The node then refuses `init`. Its status shows the message in `progress`, which says what the node is
-    /// waiting for.
+    /// Marks this node as one that must not create a cluster alone, because it bootstraps together with
+    /// others or joins an existing cluster. The node then refuses `init`. Its status shows the message in
+    /// `progress`, which says what the node is waiting for.
     #[must_use]
     pub fn with_bootstrap_status(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
@@ -69,7 +69,8 @@ impl RaftCluster {
     ///
     /// # Errors
     ///
-    /// If the node belongs to a cluster already, the cluster ID could not be stored, or Raft's initialization fails or times out.
+    /// If the node belongs to a cluster already, the cluster ID could not be stored, or Raft's initialization
+    /// fails or times out.
     pub fn bootstrap(
         &self,
         cluster_id: ClusterId,
@@ -80,8 +81,8 @@ impl RaftCluster {
             if observe::is_initialized(&observe::metrics(&self.replica.raft)) {
                 return Err(ClusterError::AlreadyInitialized { node_id: own.node_id });
             }
-            // Store the cluster ID on disk before the cluster is created. After a crash between these two steps, the next
-            // bootstrap reuses the stored ID.
+            // Store the cluster ID on disk before the cluster is created. After a crash between these two
+            // steps, the next bootstrap reuses the stored ID.
             let metadata = self.metadata.clone();
             let adopted = runtime::blocking(move || metadata.adopt_cluster_id(cluster_id)).await;
             let storage = |reason: String| KvError::Storage { reason };
@@ -98,7 +99,8 @@ impl RaftCluster {
                 .run(Operation::Init { own, others }, bound)
                 .await;
             made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
-            // Wait until Raft's metrics show the new membership, which happens a moment after the initialization.
+            // Wait until Raft's metrics show the new membership, which happens a moment after the
+            // initialization.
             let initialized = self.replica.raft.wait(Some(bound));
             let initialized =
                 initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
@@ -124,14 +126,15 @@ impl RaftCluster {
                 self.ensure_cluster_id_is_unshared(cluster_id)?;
             }
             self.bootstrap(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
-            // Wait until the first entry is committed, so that the caller's next request succeeds. A timeout is not returned as
-            // an error, because the cluster has been created anyway. The caller gets the status instead, which says what the
-            // node waits for.
+            // Wait until the first entry is committed, so that the caller's next request succeeds. A timeout
+            // is not returned as an error, because the cluster has been created anyway. The caller gets the
+            // status instead, which says what the node waits for.
             if let Err(error) = self.state.await_linearizable(deadline()).await {
                 tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
                 return Ok(self.status());
             }
-            // Record the ID of this first member's data directory in the replicated state, before any other voter joins.
+            // Record the ID of this first member's data directory in the replicated state, before any other
+            // voter joins.
             let admissions = &self.state.router.reconfiguration.admissions;
             admissions.note_members().await;
             version::raise(admissions).await;
@@ -139,9 +142,10 @@ impl RaftCluster {
         })
     }
 
-    /// Refuses a bootstrap if this node knows other nodes but has no Raft log. Its stored cluster ID may then have come from
-    /// another member, and a bootstrap would create a second cluster with the same ID. If this node knows no peers, the ID is
-    /// safe to use: it is left over from this node's own interrupted bootstrap.
+    /// Refuses a bootstrap if this node knows other nodes but has no Raft log. Its stored cluster ID may then
+    /// have come from another member, and a bootstrap would create a second cluster with the same ID. If this
+    /// node knows no peers, the ID is safe to use: it is left over from this node's own interrupted
+    /// bootstrap.
     fn ensure_cluster_id_is_unshared(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
         let replica = &self.replica;
         let has_others = !self.metadata.peers().is_empty() || replica.peers.addresses().len() > 1;
@@ -157,7 +161,8 @@ impl RaftCluster {
 
     async fn change(&self, request: ForwardRequest) -> Result<MembershipChanged, ClusterError> {
         let until = Instant::now() + Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-        // Check for a quorum first, because the change itself would take much longer to notice that it is missing.
+        // Check for a quorum first, because the change itself would take much longer to notice that it is
+        // missing.
         self.state.confirmed_index(deadline()).await?;
         // These requests describe the desired membership, so repeating one changes nothing.
         let repeatable = true;
@@ -173,9 +178,9 @@ impl RaftCluster {
         let raft = &self.replica.raft;
         let known = || observe::with_metrics(raft, membership::current);
         if self.replica.is_removed() && !self.replica.is_replaced() {
-            // This node has been removed, and the leader disconnects a removed node at once, so the reply to the change may
-            // never arrive. Report success only if the change consisted of nothing but this node's removal. This node cannot
-            // know whether any other part of the change was made.
+            // This node has been removed, and the leader disconnects a removed node at once, so the reply to
+            // the change may never arrive. Report success only if the change consisted of nothing but this
+            // node's removal. This node cannot know whether any other part of the change was made.
             let own = BTreeSet::from([self.replica.node_id()]);
             let is_all = change.voters.is_none() && change.remove == own;
             return is_all.then(|| known().without(&own));
@@ -236,8 +241,8 @@ impl ClusterController for RaftCluster {
 
     async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError> {
         let new_id = new.node_id;
-        // Catch up with the leader first. The new node is promoted only if the old member is a voter, and that must be decided
-        // from the current membership.
+        // Catch up with the leader first. The new node is promoted only if the old member is a voter, and
+        // that must be decided from the current membership.
         self.state.await_linearizable(deadline()).await?;
         let look = |metrics: &Metrics| {
             let membership = &metrics.membership_config;
@@ -257,8 +262,8 @@ impl ClusterController for RaftCluster {
             MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
         let changed = self.change_membership(change.clone()).await;
         if let Err(ClusterError::ChangeInProgress | ClusterError::UnknownNode { .. }) = changed {
-            // These errors may mean that the leader has already begun or completed the replacement automatically. So wait for
-            // the old member to be removed, and check the result.
+            // These errors may mean that the leader has already begun or completed the replacement
+            // automatically. So wait for the old member to be removed, and check the result.
             let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
             let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
             self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();

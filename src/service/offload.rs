@@ -1,10 +1,12 @@
 //! Runs CPU-heavy futures on blocking threads, so that they do not delay the runtime's tasks.
 //!
-//! Decoding, checking and answering a transaction with many operations takes hundreds of milliseconds of CPU time, spread over
-//! several polls. A node may have only one thread for all of its tasks, including the task that sends heartbeats.
+//! Decoding, checking and answering a transaction with many operations takes hundreds of milliseconds of CPU
+//! time, spread over several polls. A node may have only one thread for all of its tasks, including the task
+//! that sends heartbeats.
 //!
 //! # Invariants
-//! A future occupies a thread only while it is polled. Its timers and the tasks that it spawns stay on the node's runtime.
+//! A future occupies a thread only while it is polled. Its timers and the tasks that it spawns stay on the
+//! node's runtime.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -17,8 +19,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore};
 
-/// The most futures of one `Offload` queue that are polled at a time. With more, a small machine would have no core left for the
-/// runtime's tasks.
+/// The most futures of one `Offload` queue that are polled at a time. With more, a small machine would have
+/// no core left for the runtime's tasks.
 const POLLS_MAX_COUNT: usize = 2;
 
 /// A queue of futures that take turns on blocking threads.
@@ -34,10 +36,11 @@ impl Default for Offload {
 }
 
 impl Offload {
-    /// Polls `future` on blocking threads. A panic in `future` reaches the caller. Dropping the returned future drops `future` too.
+    /// Polls `future` on blocking threads. A panic in `future` reaches the caller. Dropping the returned
+    /// future drops `future` too.
     ///
-    /// The returned future is boxed. Otherwise it would enlarge the caller's own future, even for requests that never call this
-    /// method.
+    /// The returned future is boxed. Otherwise it would enlarge the caller's own future, even for requests
+    /// that never call this method.
     ///
     /// # Errors
     /// [`KvError::Stopping`] if the runtime is shutting down.

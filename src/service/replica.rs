@@ -1,4 +1,5 @@
-//! The `Replica`: this member's Raft node, state and disk. Its methods use only local knowledge, and ask no other member.
+//! The `Replica`: this member's Raft node, state and disk. Its methods use only local knowledge, and ask no
+//! other member.
 
 pub mod chain_progress;
 pub mod declarations;
@@ -34,15 +35,17 @@ use self::own_findings::OwnFindings;
 use self::reports::Reports;
 use crate::{deadline, millis, stopping, unreadable};
 
-/// Timeout for a follower to read its current vote from its own Raft. The follower attaches that vote to requests to the leader.
-/// The leader then counts the follower towards the majority that confirms its leadership. After this timeout, the request is
-/// sent without the vote.
+/// Timeout for a follower to read its current vote from its own Raft. The follower attaches that vote to
+/// requests to the leader. The leader then counts the follower towards the majority that confirms its
+/// leadership. After this timeout, the request is sent without the vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The key in `OwnFindings` under which this node stores the problems that it detects with rolled-back disks and diverged logs.
+/// The key in `OwnFindings` under which this node stores the problems that it detects with rolled-back disks
+/// and diverged logs.
 pub(crate) const HISTORY_FINDINGS: &str = "history";
 
-/// This node's Raft instance, state and disk, together with what it knows locally about the cluster. Every service is built on it.
+/// This node's Raft instance, state and disk, together with what it knows locally about the cluster. Every
+/// service is built on it.
 pub struct Replica {
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
@@ -55,17 +58,19 @@ pub struct Replica {
     /// What other members have reported about their disks while this node led.
     pub(super) disk_reports: DiskReports,
     pub(super) started_at: std::time::Instant,
-    /// Set once the state has caught up after startup, so that it includes every entry that this node had applied before it stopped.
+    /// Set once the state has caught up after startup, so that it includes every entry that this node had
+    /// applied before it stopped.
     pub(super) recovered: AtomicBool,
-    /// Set while this node counts as removed, because other members reject it or it has recorded its removal on disk.
+    /// Set while this node counts as removed, because other members reject it or it has recorded its removal
+    /// on disk.
     pub(super) removed: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
-    /// Set while this node knows that `aspen-node recover` has replaced its cluster with a new one. The node reports this to
-    /// operators as the problem [`CLUSTER_REPLACED`].
+    /// Set while this node knows that `aspen-node recover` has replaced its cluster with a new one. The node
+    /// reports this to operators as the problem [`CLUSTER_REPLACED`].
     pub(super) replaced: AtomicBool,
-    /// For each member, how many times it has started according to the replicated state, and when this node first saw that
-    /// count. `observe_starts` uses it to detect restarts.
+    /// For each member, how many times it has started according to the replicated state, and when this node
+    /// first saw that count. `observe_starts` uses it to detect restarts.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// How far this machine has got in joining its cluster.
     pub(super) entry: Mutex<aspen_membership::entry::State>,
@@ -90,8 +95,8 @@ impl aspen_raft::guard::Report for Replica {
 }
 
 impl Replica {
-    /// Waits, without a timeout, until the state includes every entry that this node had applied before it last stopped. It then
-    /// marks the node as recovered. Local reads are refused until then.
+    /// Waits, without a timeout, until the state includes every entry that this node had applied before it
+    /// last stopped. It then marks the node as recovered. Local reads are refused until then.
     pub fn recover(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let raft = &self.raft;
@@ -99,8 +104,9 @@ impl Replica {
             let wait = raft.wait(None);
             let caught_up = wait.metrics(
                 |metrics| {
-                    // Wait for the last entry that was in the log at startup, or for the log's current end if that is earlier.
-                    // The log can get shorter, because entries that the leader lacks are truncated.
+                    // Wait for the last entry that was in the log at startup, or for the log's current end if
+                    // that is earlier. The log can get shorter, because entries that the leader lacks are
+                    // truncated.
                     let target = last_at_start.min(metrics.last_log_index);
                     metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
                         && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
@@ -118,14 +124,16 @@ impl Replica {
     }
 
     pub(crate) fn route(&self) -> Route {
-        // A node that was excluded from the cluster, because its disk was rolled back or its log has diverged, must not act as
-        // the leader. Raft's metrics may still show it as the leader if it is the only voter.
+        // A node that was excluded from the cluster, because its disk was rolled back or its log has
+        // diverged, must not act as the leader. Raft's metrics may still show it as the leader if it is the
+        // only voter.
         if self.consensus.gate.is_excluded() {
             return Route::NoLeader("this node takes no part in its cluster".to_owned());
         }
         observe::with_metrics(&self.raft, |metrics| {
-            // If this node has heard a leader of a later term than Raft's metrics show, route to that leader. The metrics can be
-            // outdated: while the disk hangs, Raft cannot store the new term, and still shows a deposed node as the leader.
+            // If this node has heard a leader of a later term than Raft's metrics show, route to that leader.
+            // The metrics can be outdated: while the disk hangs, Raft cannot store the new term, and still
+            // shows a deposed node as the leader.
             match self.consensus.leader_after(metrics.current_term) {
                 Some(leader) if leader != metrics.id => Route::Remote(leader),
                 _ => observe::route(metrics, &self.timings),
@@ -143,8 +151,8 @@ impl Replica {
         &self.disk
     }
 
-    /// Returns how far this node's state lags behind the leader, as a duration. It runs from when the state was last known to be
-    /// current, to when a majority last confirmed the leader.
+    /// Returns how far this node's state lags behind the leader, as a duration. It runs from when the state
+    /// was last known to be current, to when a majority last confirmed the leader.
     pub fn lag(&self) -> std::time::Duration {
         self.consensus.lag(self.reader.applied_index())
     }
@@ -163,7 +171,8 @@ impl Replica {
         self.route() == Route::Local
     }
 
-    /// Whether this node leads, or has heard a leader within `quorum_lost_after_ms`. That leader may have lost its majority.
+    /// Whether this node leads, or has heard a leader within `quorum_lost_after_ms`. That leader may have
+    /// lost its majority.
     pub fn has_leader(&self) -> bool {
         match self.route() {
             Route::Local => true,
@@ -184,8 +193,8 @@ impl Replica {
             // Assume a quorum if a majority has answered within the last half of the request timeout.
             return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
         }
-        // On a follower, require both a newly applied entry and a recent message from the leader. Messages alone do not prove a
-        // quorum, because a leader without a majority may still send heartbeats.
+        // On a follower, require both a newly applied entry and a recent message from the leader. Messages
+        // alone do not prove a quorum, because a leader without a majority may still send heartbeats.
         let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
         self.reader.applied_index() > applied_index && self.consensus.last_heard().is_some_and(is_recent)
     }
@@ -201,13 +210,15 @@ impl Replica {
         }
     }
 
-    /// Returns this node's ID and current vote. The caller sends them to the leader, which counts this node towards the majority
-    /// that confirms its leadership. The vote may be used only for client requests that began before this call.
+    /// Returns this node's ID and current vote. The caller sends them to the leader, which counts this node
+    /// towards the majority that confirms its leadership. The vote may be used only for client requests that
+    /// began before this call.
     ///
-    /// Returns `None` if this node follows no leader, its stored vote may be outdated, or Raft does not answer in time.
+    /// Returns `None` if this node follows no leader, its stored vote may be outdated, or Raft does not
+    /// answer in time.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
-        // A starting node first checks with the other members that its disk was not rolled back. Until then its stored vote may
-        // be outdated, so it is not returned.
+        // A starting node first checks with the other members that its disk was not rolled back. Until then
+        // its stored vote may be outdated, so it is not returned.
         if !matches!(self.route(), Route::Remote(_)) || self.consensus.gate.stage().waits() {
             return Ok(None);
         }
@@ -225,8 +236,8 @@ impl Replica {
         observe::with_metrics(&self.raft, |metrics| metrics.id)
     }
 
-    /// The name of a member. Below cluster version 4 the replicated state stores no names, so the members' reports and the
-    /// configured member list are searched too.
+    /// The name of a member. Below cluster version 4 the replicated state stores no names, so the members'
+    /// reports and the configured member list are searched too.
     pub fn name_of(&self, node_id: NodeId) -> Option<String> {
         let own = self.declarations.own();
         let key = observe::with_metrics(&self.raft, |it| {
@@ -241,8 +252,8 @@ impl Replica {
         names.into_iter().flatten().find(|name| !name.is_empty())
     }
 
-    /// Whether the machine with this public key is barred from the cluster: an operator has removed it, and has not admitted it
-    /// again. The answer comes from this node's state.
+    /// Whether the machine with this public key is barred from the cluster: an operator has removed it, and
+    /// has not admitted it again. The answer comes from this node's state.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -253,13 +264,14 @@ impl Replica {
         Ok(!is_released && !is_joining && !self.declarations.own().lost.contains(&former))
     }
 
-    /// Makes a `NoQuorum` error more precise if the cause lies with this node. If the other members refuse this node, it becomes
-    /// `MemberRefused`. Otherwise any known reason why this node is isolated is added to it.
+    /// Makes a `NoQuorum` error more precise if the cause lies with this node. If the other members refuse
+    /// this node, it becomes `MemberRefused`. Otherwise any known reason why this node is isolated is added
+    /// to it.
     pub(crate) fn with_own_cause(&self, error: KvError) -> KvError {
         let KvError::NoQuorum { waited_ms, reason } = error else { return error };
         let peers = &self.peers;
-        // A refused node must not return `NoQuorum`. That error advises the operator to run `recover`, which would create a
-        // second cluster from this node's outdated data.
+        // A refused node must not return `NoQuorum`. That error advises the operator to run `recover`, which
+        // would create a second cluster from this node's outdated data.
         if let Some(reason) = peers.refusal() {
             return KvError::MemberRefused { node_id: self.node_id(), reason };
         }
@@ -268,11 +280,11 @@ impl Replica {
         KvError::NoQuorum { waited_ms, reason }
     }
 
-    /// Sets `request.follows_version_2`, which makes replicas apply the request by the rules of cluster version 2. Those rules
-    /// decide how much a request may delete, compare, restore and purge.
+    /// Sets `request.follows_version_2`, which makes replicas apply the request by the rules of cluster
+    /// version 2. Those rules decide how much a request may delete, compare, restore and purge.
     ///
-    /// The flag is set if the cluster has at least version 2, or the request needs that version anyway. It stays unset for kinds
-    /// of requests that the rules do not affect.
+    /// The flag is set if the cluster has at least version 2, or the request needs that version anyway. It
+    /// stays unset for kinds of requests that the rules do not affect.
     pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
         let do_matter =
             !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
@@ -294,8 +306,9 @@ impl Replica {
         self.replaced.load(Ordering::Acquire)
     }
 
-    /// Records whether `aspen-node recover` has replaced this node's cluster. `Some` stores the problem report `finding`, and
-    /// makes this node stop serving. `None` clears it, and lets the node serve again. Returns the finding if it is new.
+    /// Records whether `aspen-node recover` has replaced this node's cluster. `Some` stores the problem
+    /// report `finding`, and makes this node stop serving. `None` clears it, and lets the node serve again.
+    /// Returns the finding if it is new.
     pub fn set_replaced(&self, finding: Option<Finding>) -> Vec<Finding> {
         let is_replaced = finding.is_some();
         let new = self.findings.set(CLUSTER_REPLACED, finding.into_iter().collect());
@@ -303,9 +316,9 @@ impl Replica {
         new
     }
 
-    /// Fails if this node is no longer a working member. That is so if it was removed, was excluded for a rolled-back disk or a
-    /// diverged log, or its cluster was replaced by a recovery. Its state no longer advances then, so even stale reads are
-    /// refused.
+    /// Fails if this node is no longer a working member. That is so if it was removed, was excluded for a
+    /// rolled-back disk or a diverged log, or its cluster was replaced by a recovery. Its state no longer
+    /// advances then, so even stale reads are refused.
     pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
         if self.is_replaced() {
             let reason =
@@ -319,8 +332,8 @@ impl Replica {
         if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
     }
 
-    /// Awaits `work`, which is part of a read, and fails at the deadline `until`. It fails sooner if a write to the disk is
-    /// known to hang.
+    /// Awaits `work`, which is part of a read, and fails at the deadline `until`. It fails sooner if a write
+    /// to the disk is known to hang.
     pub(crate) async fn read_in_time<T>(
         &self,
         until: tokio::time::Instant,
@@ -352,8 +365,9 @@ impl Replica {
         self.disk.status(std::time::Instant::now()).state.may_lead()
     }
 
-    /// Picks the voter to which this leader should transfer the leadership if the leader's disk is unhealthy. `unhealthy` has
-    /// the members that have reported unhealthy disks. Returns `None` if there is no suitable voter.
+    /// Picks the voter to which this leader should transfer the leadership if the leader's disk is unhealthy.
+    /// `unhealthy` has the members that have reported unhealthy disks. Returns `None` if there is no suitable
+    /// voter.
     pub(crate) fn successor(&self, unhealthy: &UnhealthyDisks) -> Option<NodeId> {
         let answered_within = Duration::from_millis(self.timings.election_timeout_max_ms);
         disk_reports::successor(&observe::metrics(&self.raft), unhealthy, answered_within)
@@ -364,8 +378,8 @@ impl Replica {
         KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
     }
 
-    /// Lists the current members. Each comes with the record of its admission from the replicated state, or `None` if that is
-    /// not recorded yet.
+    /// Lists the current members. Each comes with the record of its admission from the replicated state, or
+    /// `None` if that is not recorded yet.
     pub(crate) fn recorded_members(&self) -> Result<Vec<(NodeId, Option<Admitted>)>, StateError> {
         let known = self.reader.admitted()?;
         Ok(observe::with_metrics(&self.raft, |metrics| {
@@ -378,11 +392,11 @@ impl Replica {
         }))
     }
 
-    /// Returns the time since this node last saw any member restart. A member counts as restarted if its start count in the
-    /// replicated state is new, or has changed since the previous call.
+    /// Returns the time since this node last saw any member restart. A member counts as restarted if its
+    /// start count in the replicated state is new, or has changed since the previous call.
     ///
-    /// The leader raises the cluster version only `raft.version_raised_after_ms` after the last restart. Followers call this
-    /// too, so that a new leader need not begin that wait again.
+    /// The leader raises the cluster version only `raft.version_raised_after_ms` after the last restart.
+    /// Followers call this too, so that a new leader need not begin that wait again.
     pub(crate) fn observe_starts(&self) -> Duration {
         let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
         let now = tokio::time::Instant::now();
@@ -429,8 +443,8 @@ impl Replica {
         self.read_in_time(deadline(), self.reader.lease_key_bytes(id)).await?.map_err(unreadable)
     }
 
-    /// Creates the audit record of an operation that begins now. Its timestamp is the cluster's time, because the audit log is
-    /// ordered by that time.
+    /// Creates the audit record of an operation that begins now. Its timestamp is the cluster's time, because
+    /// the audit log is ordered by that time.
     pub fn audit_record(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
         AuditRecord {
             at_ms: self.reader.clock().now_ms(),

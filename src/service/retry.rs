@@ -7,15 +7,17 @@ use tokio::time::Instant;
 
 use crate::REQUEST_RETRY_INTERVAL_MS;
 
-/// How long a membership change is retried while another change is in progress. For example, an operator may promote a new
-/// member as soon as it serves. The leader may then need another moment to see that it has caught up, and to finish adding it.
+/// How long a membership change is retried while another change is in progress. For example, an operator may
+/// promote a new member as soon as it serves. The leader may then need another moment to see that it has
+/// caught up, and to finish adding it.
 const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
 
-/// Pause before a membership change is retried while another is in progress. It is longer than the usual retry pause, because
-/// each attempt is logged and may connect to a new member.
+/// Pause before a membership change is retried while another is in progress. It is longer than the usual
+/// retry pause, because each attempt is logged and may connect to a new member.
 const OTHER_CHANGE_RETRY_INTERVAL_MS: u64 = 400;
 
-/// The outcome of one attempt to send a request to the leader, which determines whether the request can safely be retried.
+/// The outcome of one attempt to send a request to the leader, which determines whether the request can
+/// safely be retried.
 #[derive(Debug)]
 pub(crate) enum Attempt<T> {
     /// The request got a final answer, which may be an error.
@@ -32,7 +34,8 @@ impl<T> Attempt<T> {
     pub(super) fn of_refusal(error: ClusterError) -> Self {
         match error {
             ClusterError::Kv(KvError::OutcomeUnknown { .. }) => Self::Unknown(error.to_string()),
-            // The last attempt's reason becomes part of a new `NoQuorum`, whose message would otherwise appear twice.
+            // The last attempt's reason becomes part of a new `NoQuorum`, whose message would otherwise
+            // appear twice.
             ClusterError::Kv(KvError::NoQuorum { reason, .. }) => Self::NotDelivered(reason),
             ClusterError::Kv(ref kv) if kv.is_transient() => Self::NotDelivered(error.to_string()),
             other => Self::Done(Err(other)),
@@ -47,8 +50,8 @@ impl<T> Attempt<T> {
         }
     }
 
-    /// Converts the last attempt into the request's final result. An undelivered request becomes `NoQuorum`, and an unanswered
-    /// one becomes `OutcomeUnknown`.
+    /// Converts the last attempt into the request's final result. An undelivered request becomes `NoQuorum`,
+    /// and an unanswered one becomes `OutcomeUnknown`.
     pub(super) fn into_result(self, waited_ms: u64) -> Result<T, ClusterError> {
         match self {
             Self::Done(result) => result,
@@ -58,12 +61,13 @@ impl<T> Attempt<T> {
     }
 }
 
-/// Tracks the attempts of one request until its timeout. If no attempt reaches a leader for [`limits::REQUEST_TIMEOUT_MS`], the
-/// request fails, even if its own timeout is longer.
+/// Tracks the attempts of one request until its timeout. If no attempt reaches a leader for
+/// [`limits::REQUEST_TIMEOUT_MS`], the request fails, even if its own timeout is longer.
 pub(super) struct Retry {
     bound_ms: u64,
     ends_at: Instant,
-    /// Since when all attempts have failed to reach a leader. It is `None` if the last attempt may have reached one.
+    /// Since when all attempts have failed to reach a leader. It is `None` if the last attempt may have
+    /// reached one.
     undelivered_since: Option<Instant>,
     /// Whether an earlier attempt got no answer, so that it may have taken effect.
     unknown: bool,
@@ -93,7 +97,8 @@ impl Retry {
             _ => REQUEST_RETRY_INTERVAL_MS,
         });
         let reason = match attempt {
-            // The change in progress may be an earlier attempt of this request, so try again until it has ended.
+            // The change in progress may be an earlier attempt of this request, so try again until it has
+            // ended.
             Attempt::Done(Err(error @ ClusterError::ChangeInProgress)) if self.unknown => error.to_string(),
             Attempt::Done(Err(error @ ClusterError::ChangeInProgress)) if self.awaits_other_change() => {
                 error.to_string()
@@ -128,12 +133,14 @@ impl Retry {
         left_ms > OTHER_CHANGE_TIMEOUT_MS && self.bound_ms.saturating_sub(left_ms) < OTHER_CHANGE_TIMEOUT_MS
     }
 
-    /// Returns the error for the client after the last attempt was refused with `error`. Normally that is `error` itself. It is
-    /// `OutcomeUnknown` if an earlier attempt may have taken effect, and `error` does not rule that out.
+    /// Returns the error for the client after the last attempt was refused with `error`. Normally that is
+    /// `error` itself. It is `OutcomeUnknown` if an earlier attempt may have taken effect, and `error` does
+    /// not rule that out.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
-        // Decide whether this error leaves open that an earlier attempt was applied. The errors below do, because their cause
-        // may have arisen only after that attempt. For example, the session was forgotten, the disk filled up, or permissions
-        // changed. Or a node was removed, refused or stopped, or a leader with an older build was elected.
+        // Decide whether this error leaves open that an earlier attempt was applied. The errors below do,
+        // because their cause may have arisen only after that attempt. For example, the session was
+        // forgotten, the disk filled up, or permissions changed. Or a node was removed, refused or stopped,
+        // or a leader with an older build was elected.
         let is_transient = matches!(&error, ClusterError::Kv(error) if error.is_transient());
         let says_nothing_of_earlier_ones = is_transient
             || matches!(
@@ -154,8 +161,8 @@ impl Retry {
         if self.unknown && says_nothing_of_earlier_ones { self.outcome_unknown() } else { error }
     }
 
-    /// Returns the error for a request that is not attempted again because its caller was cancelled. It is `OutcomeUnknown` if
-    /// an earlier attempt may have taken effect, and `Stopping` otherwise.
+    /// Returns the error for a request that is not attempted again because its caller was cancelled. It is
+    /// `OutcomeUnknown` if an earlier attempt may have taken effect, and `Stopping` otherwise.
     pub(super) fn abandoned(&self) -> ClusterError {
         self.refusal(KvError::Stopping { reason: "the request was cancelled".to_owned() }.into())
     }

@@ -1,15 +1,16 @@
 //! Decides whether the cluster version may rise, and explains why not (ADR 0031).
 //!
-//! The replicated state records the version that each member supports. Two other inputs come from each member's status reports:
-//! its setting `cluster_version_max`, and its timer for the downgrade window. That window is the period after an upgrade in
-//! which the old build can still be reinstalled. These two inputs cannot be in the replicated state, because the previous
-//! release must be able to read everything there.
+//! The replicated state records the version that each member supports. Two other inputs come from each
+//! member's status reports: its setting `cluster_version_max`, and its timer for the downgrade window. That
+//! window is the period after an upgrade in which the old build can still be reinstalled. These two inputs
+//! cannot be in the replicated state, because the previous release must be able to read everything there.
 //!
 //! # Invariants
 //!
 //! - The version never rises past a member's `cluster_version_max`.
-//! - The version rises only once this node has a report from every member, sent after that member's last recorded start. Members
-//!   whose builds do not support version 4 are exempt, because they do not report the two inputs.
+//! - The version rises only once this node has a report from every member, sent after that member's last
+//!   recorded start. Members whose builds do not support version 4 are exempt, because they do not report the
+//!   two inputs.
 //! - While a machine is rejoining under a new ID (healing), only `aspen upgrade finalize` raises the version.
 
 use std::time::Duration;
@@ -23,7 +24,8 @@ use tokio::time::{Instant, sleep};
 use crate::replica::Replica;
 use crate::{REQUEST_RETRY_INTERVAL_MS, unreadable};
 
-/// The features that each cluster version enables. The status lists them to show operators what a pending upgrade will add.
+/// The features that each cluster version enables. The status lists them to show operators what a pending
+/// upgrade will add.
 const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::SECOND, "long keys and large deletes"),
     (ClusterVersion::THIRD, "restores of users"),
@@ -33,24 +35,25 @@ const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::FIFTH, "comparison of histories by hash"),
 ];
 
-/// How long a request waits for the leader of a new cluster to raise the cluster version from 1. The leader must first ask every
-/// member for its `cluster_version_max`.
+/// How long a request waits for the leader of a new cluster to raise the cluster version from 1. The leader
+/// must first ask every member for its `cluster_version_max`.
 const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The facts that decide whether the cluster version may rise, as this node knows them.
 pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
-    /// The downgrade settings (`cluster_version_max` and the downgrade window) of recently removed members. They still hold back
-    /// the cluster version, because a machine that rejoins under a new ID is briefly not a member. Only `aspen upgrade finalize`
-    /// ignores them.
+    /// The downgrade settings (`cluster_version_max` and the downgrade window) of recently removed members.
+    /// They still hold back the cluster version, because a machine that rejoins under a new ID is briefly not
+    /// a member. Only `aspen upgrade finalize` ignores them.
     departed: Vec<RollbackTerms>,
-    /// The machines that are expected to rejoin under new IDs, each given by its last ID and name. They block an automatic raise
-    /// of the cluster version, because this node may never have seen their `cluster_version_max`.
+    /// The machines that are expected to rejoin under new IDs, each given by its last ID and name. They block
+    /// an automatic raise of the cluster version, because this node may never have seen their
+    /// `cluster_version_max`.
     healing: Vec<String>,
     has_former_members: bool,
-    /// The remaining wait before the cluster version may rise, if `raft.version_raised_after_ms` is set. That setting replaces
-    /// the downgrade window.
+    /// The remaining wait before the cluster version may rise, if `raft.version_raised_after_ms` is set. That
+    /// setting replaces the downgrade window.
     explicit_left: Option<Duration>,
 }
 
@@ -60,8 +63,8 @@ struct Member {
     /// The highest cluster version that the member's build supports, or the first version until that is
     /// recorded.
     supports: ClusterVersion,
-    /// How many times the member has started, according to the replicated state. It is `None` if the state has no record of the
-    /// member yet.
+    /// How many times the member has started, according to the replicated state. It is `None` if the state
+    /// has no record of the member yet.
     starts: Option<u64>,
     /// The downgrade settings and timer that the member has reported since its last recorded start.
     terms: Option<RollbackTerms>,
@@ -101,8 +104,8 @@ impl Upgrade {
         let members = recorded.into_iter().map(|(node_id, known)| {
             let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
             let starts = known.map(|known| known.starts);
-            // A member with an older build reports no downgrade settings, so the defaults are assumed. The same goes for all
-            // members if the services run outside a full node, as in the simulation.
+            // A member with an older build reports no downgrade settings, so the defaults are assumed. The
+            // same goes for all members if the services run outside a full node, as in the simulation.
             let is_older = known.is_some() && supports < ClusterVersion::FOURTH;
             let (terms, answers) = if own.is_some() && node_id == own_id {
                 (own.clone(), true)
@@ -119,7 +122,8 @@ impl Upgrade {
         let members = members.collect::<Vec<_>>();
         let version = replica.cluster_version()?;
         let departed = replica.reports.departed(|id| members.iter().any(|member| member.node_id == id));
-        // Former members matter only for deciding whether the cluster is new, and only a cluster at the first version can be new.
+        // Former members matter only for deciding whether the cluster is new, and only a cluster at the first
+        // version can be new.
         let has_former_members = version == ClusterVersion::FIRST
             && !replica.reader.former_members().map_err(unreadable)?.is_empty();
         let explicit = replica.timings.version_raised_after_ms.map(Duration::from_millis);
@@ -128,8 +132,8 @@ impl Upgrade {
         Ok(Self { version, members, departed, healing, has_former_members, explicit_left })
     }
 
-    /// Returns the version to which the cluster may be raised automatically now, or `None` if it must stay at its current
-    /// version. `aspen upgrade finalize` uses different rules.
+    /// Returns the version to which the cluster may be raised automatically now, or `None` if it must stay at
+    /// its current version. `aspen upgrade finalize` uses different rules.
     pub fn due(&self) -> Option<ClusterVersion> {
         let all_reported =
             self.healing.is_empty() && self.members.iter().all(|member| member.terms.is_some());
@@ -138,8 +142,8 @@ impl Upgrade {
         self.allowed().filter(|to| !is_pinned(*to) && all_reported && (self.is_new() || has_ended))
     }
 
-    /// Returns the cluster version that `aspen upgrade finalize` would result in. Fails with the reasons if a member blocks the
-    /// upgrade.
+    /// Returns the cluster version that `aspen upgrade finalize` would result in. Fails with the reasons if a
+    /// member blocks the upgrade.
     pub fn finalized(&self) -> Result<ClusterVersion, ClusterError> {
         if self.newest() <= self.version {
             return Ok(self.version);
@@ -173,8 +177,9 @@ impl Upgrade {
         })
     }
 
-    /// Whether the cluster is new, so that its version may rise without waiting for the downgrade window. A new cluster is at
-    /// the first version and has never lost a member, and each member has only ever run one build.
+    /// Whether the cluster is new, so that its version may rise without waiting for the downgrade window. A
+    /// new cluster is at the first version and has never lost a member, and each member has only ever run one
+    /// build.
     pub fn is_new(&self) -> bool {
         let has_run_one_build = |member: &Member| match &member.terms {
             Some(terms) if terms.starts > 0 => terms.starts == 1 || terms.timer.old_starts.is_empty(),
@@ -185,8 +190,9 @@ impl Upgrade {
             && self.members.iter().all(has_run_one_build)
     }
 
-    /// Whether the downgrade window (the period after an upgrade in which the old build can still be reinstalled) is counting
-    /// down. It is if all members are upgraded, and no member's `cluster_version_max` keeps the cluster at its current version.
+    /// Whether the downgrade window (the period after an upgrade in which the old build can still be
+    /// reinstalled) is counting down. It is if all members are upgraded, and no member's
+    /// `cluster_version_max` keeps the cluster at its current version.
     pub fn is_timer_running(&self) -> bool {
         self.allowed().is_some() && self.outdated().is_empty()
     }
@@ -195,15 +201,15 @@ impl Upgrade {
         self.members.iter().all(|member| member.answers)
     }
 
-    /// Returns the ID and start count of each member that is not upgraded yet. Such a member supports a lower cluster version
-    /// than this build does, according to the replicated state.
+    /// Returns the ID and start count of each member that is not upgraded yet. Such a member supports a lower
+    /// cluster version than this build does, according to the replicated state.
     pub fn outdated(&self) -> Vec<(NodeId, u64)> {
         let outdated = self.members.iter().filter(|member| member.supports < ClusterVersion::NEWEST);
         outdated.filter_map(|member| Some((member.node_id, member.starts?))).collect()
     }
 
-    /// Returns how much of the downgrade window has elapsed, by merging the timers that the members have reported. That window
-    /// is the period after an upgrade in which the old build can still be reinstalled.
+    /// Returns how much of the downgrade window has elapsed, by merging the timers that the members have
+    /// reported. That window is the period after an upgrade in which the old build can still be reinstalled.
     pub fn timer(&self) -> WindowTimer {
         self.terms().map(|terms| &terms.timer).fold(WindowTimer::after(self.outdated()), WindowTimer::merge)
     }
@@ -217,7 +223,8 @@ impl Upgrade {
         })
     }
 
-    /// The highest cluster version that all members allow, or `None` if that is not above the current version.
+    /// The highest cluster version that all members allow, or `None` if that is not above the current
+    /// version.
     fn allowed(&self) -> Option<ClusterVersion> {
         let allowed =
             self.members.iter().map(Member::allows).min().filter(|allowed| *allowed > self.version)?;
@@ -246,8 +253,8 @@ impl Upgrade {
     }
 }
 
-/// Lists the machines that were removed at their own request, and may still rejoin under new IDs. Each is given by its last ID
-/// and its name.
+/// Lists the machines that were removed at their own request, and may still rejoin under new IDs. Each is
+/// given by its last ID and its name.
 fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError> {
     let now_ms = replica.reader.clock().now_ms();
     let mut machines = replica.reader.released_machines().map_err(unreadable)?;
@@ -256,8 +263,8 @@ fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError
     Ok(machines.iter().map(|machine| machine.node_id.named(Some(&machine.name))).collect())
 }
 
-/// Waits up to `FIRST_VERSION_TIMEOUT` for the leader of a new cluster to raise the cluster version from 1. Returns at once if
-/// no such raise is expected.
+/// Waits up to `FIRST_VERSION_TIMEOUT` for the leader of a new cluster to raise the cluster version from 1.
+/// Returns at once if no such raise is expected.
 pub(super) async fn await_first_version(replica: &Replica) {
     let until = Instant::now() + FIRST_VERSION_TIMEOUT;
     let is_expected = || {

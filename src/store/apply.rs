@@ -1,17 +1,19 @@
-//! Applies requests to the state's tables, deterministically. The result depends only on the tables, the request, and limits
-//! that change with the cluster's version. So every replica ends with the same rows, however requests are batched.
+//! Applies requests to the state's tables, deterministically. The result depends only on the tables, the
+//! request, and limits that change with the cluster's version. So every replica ends with the same rows,
+//! however requests are batched.
 //!
-//! This code must never use a clock, randomness, or anything else that replicas do not share. Members run different builds
-//! during an upgrade. So a change of this code's behaviour or limits needs a new cluster version, and the old behaviour stays
-//! until the cluster has that version.
+//! This code must never use a clock, randomness, or anything else that replicas do not share. Members run
+//! different builds during an upgrade. So a change of this code's behaviour or limits needs a new cluster
+//! version, and the old behaviour stays until the cluster has that version.
 //!
 //! If a write is refused for exceeding a limit, all of its changes are undone.
 //!
 //! # Invariants
 //!
-//! - Except in a restore or an import, a request that changes any key raises the revision by one. Each change of a key has its
-//!   own number within that revision, and is stored as one row.
-//! - The keys and bytes that a write deletes, returns and examines are limited. The limits apply to all its operations together.
+//! - Except in a restore or an import, a request that changes any key raises the revision by one. Each change
+//!   of a key has its own number within that revision, and is stored as one row.
+//! - The keys and bytes that a write deletes, returns and examines are limited. The limits apply to all its
+//!   operations together.
 
 use aspen_model::request::Op;
 use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply};
@@ -50,27 +52,29 @@ pub use members::FORMER_MEMBERS_MAX_COUNT;
 pub(crate) use restore::with_chunk;
 pub(crate) use sessions::Seen;
 
-/// A restore gives its keys a revision this far above the store's or the backup's revision, whichever is higher.
+/// A restore gives its keys a revision this far above the store's or the backup's revision, whichever is
+/// higher.
 ///
-/// The gap prevents reusing a revision that a client has seen. Clients may have seen higher revisions than those two: the
-/// backup's cluster kept writing after the backup was made, and this store keeps writing until the restore is committed. A
-/// billion revisions last for days at any write rate. Yet they are only a millionth of the integer range that every JSON parser
-/// reads exactly.
+/// The gap prevents reusing a revision that a client has seen. Clients may have seen higher revisions than
+/// those two: the backup's cluster kept writing after the backup was made, and this store keeps writing until
+/// the restore is committed. A billion revisions last for days at any write rate. Yet they are only a
+/// millionth of the integer range that every JSON parser reads exactly.
 pub(crate) const RESTORE_REVISION_GAP: u64 = 1_000_000_000;
 
-/// The most changes that one purge request deletes from the compacted history. The leader sends as many requests as are needed.
+/// The most changes that one purge request deletes from the compacted history. The leader sends as many
+/// requests as are needed.
 pub const COMPACT_STEP_MAX_RECORDS: usize = 1_000;
 
-/// From cluster version 2 on, a purge request stops reading changes once it has read this many bytes. The limit keeps a purge
-/// short, because other writes wait while it is applied.
+/// From cluster version 2 on, a purge request stops reading changes once it has read this many bytes. The
+/// limit keeps a purge short, because other writes wait while it is applied.
 const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Applies requests to the tables, one after the other.
 pub(crate) struct Applier<'t> {
     pub(crate) tables: &'t mut TableWriter,
     pub(crate) head: Head,
-    /// The lease changes applied so far, such as grants and revocations. They are passed on to the lease clock, which tracks
-    /// when leases expire.
+    /// The lease changes applied so far, such as grants and revocations. They are passed on to the lease
+    /// clock, which tracks when leases expire.
     leases: Vec<LeaseChange>,
     /// The cluster's members, which are loaded on first use.
     members: Option<members::Members>,
@@ -91,13 +95,15 @@ pub(crate) enum Failure {
     /// The request is refused. Every replica computes the same error for the client.
     #[error(transparent)]
     Refused(#[from] KvError),
-    /// This node's state could not be read or changed. Unlike a refusal, this is a local fault, not a result that all replicas share.
+    /// This node's state could not be read or changed. Unlike a refusal, this is a local fault, not a result
+    /// that all replicas share.
     #[error(transparent)]
     Broken(#[from] StateError),
 }
 
 impl<'t> Applier<'t> {
-    /// Creates an applier that continues from the current contents of `tables`, and loads their revisions and counters.
+    /// Creates an applier that continues from the current contents of `tables`, and loads their revisions and
+    /// counters.
     pub(crate) fn begin(tables: &'t mut TableWriter) -> Result<Self, StateError> {
         let head = Head::load(tables)?;
         Ok(Self { tables, head, leases: Vec::new(), members: None, original_bytes: 0 })
@@ -116,12 +122,12 @@ impl<'t> Applier<'t> {
         self.members = None;
     }
 
-    /// Applies a request from the log. The request's trailer (fields appended to it in the log entry) gives the leader's time,
-    /// and says whether its values are compressed.
+    /// Applies a request from the log. The request's trailer (fields appended to it in the log entry) gives
+    /// the leader's time, and says whether its values are compressed.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
         let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
-        // The leader's time is recorded even if this request is refused, because later requests without a timestamp take their
-        // time from it.
+        // The leader's time is recorded even if this request is refused, because later requests without a
+        // timestamp take their time from it.
         if proposed_at_ms != 0 {
             times::advance(self.tables, self.head.revisions, proposed_at_ms)?;
         }
@@ -131,8 +137,8 @@ impl<'t> Applier<'t> {
         applied
     }
 
-    /// Applies a request. The inner result, `Answer`, is the reply or refusal for the client, and is the same on every replica.
-    /// An outer error means that the tables could not be read or changed.
+    /// Applies a request. The inner result, `Answer`, is the reply or refusal for the client, and is the same
+    /// on every replica. An outer error means that the tables could not be read or changed.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
         let auth = self.head.auth;
         let checks_permissions = auth.is_enabled || request.is_of_client;
@@ -148,8 +154,8 @@ impl<'t> Applier<'t> {
         }
     }
 
-    /// Writes the head (the revisions and counters) back to the tables, which are inconsistent until then. Returns the head and
-    /// the lease changes that were applied.
+    /// Writes the head (the revisions and counters) back to the tables, which are inconsistent until then.
+    /// Returns the head and the lease changes that were applied.
     pub(crate) fn finish(self) -> (Head, Vec<LeaseChange>) {
         self.head.store(self.tables);
         (self.head, self.leases)
@@ -173,8 +179,9 @@ impl<'t> Applier<'t> {
                 let max_bytes = if request.follows_version_2 { COMPACT_STEP_MAX_BYTES } else { usize::MAX };
                 self.purge(max_bytes).map(reply::Outcome::HistoryPurge).map_err(Failure::from)
             }
-            // Fail before a restore step begins if `tables` is limited to memory, because the caller must not block on the disk.
-            // A restore step may replace tables, so it could not be undone if it needed the disk halfway through.
+            // Fail before a restore step begins if `tables` is limited to memory, because the caller must not
+            // block on the disk. A restore step may replace tables, so it could not be undone if it needed
+            // the disk halfway through.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
             Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),

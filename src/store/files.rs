@@ -1,4 +1,5 @@
-//! The disk code that the Raft log and the state database share: file system access, redb, checksummed records, syncs and throttling.
+//! The disk code that the Raft log and the state database share: file system access, redb, checksummed
+//! records, syncs and throttling.
 
 pub(crate) mod background;
 pub mod corruption;

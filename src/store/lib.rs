@@ -1,7 +1,7 @@
 //! Aspen's storage: the Raft log, the state machine, snapshots and the node's metadata.
 //!
-//! The store must never report an entry as flushed before it is on disk, never checkpoint an entry that the log does not hold
-//! durably, and never serve bytes that fail their checksum.
+//! The store must never report an entry as flushed before it is on disk, never checkpoint an entry that the
+//! log does not hold durably, and never serve bytes that fail their checksum.
 
 use std::io;
 use std::path::PathBuf;
@@ -38,8 +38,8 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 pub struct StorageOptions {
     /// The size of the state database's page cache.
     pub cache_bytes: u64,
-    /// The memory limit for changes that are not checkpointed yet. At this limit, the state machine stops applying entries until
-    /// a checkpoint has written them to disk.
+    /// The memory limit for changes that are not checkpointed yet. At this limit, the state machine stops
+    /// applying entries until a checkpoint has written them to disk.
     pub unsaved_max_bytes: usize,
     /// Once the changes of one write take this much memory, its further changes go to a temporary file.
     pub spill_threshold_bytes: usize,
@@ -62,14 +62,16 @@ impl Default for StorageOptions {
 }
 
 impl StorageOptions {
-    /// The size of uncheckpointed changes at which a checkpoint starts early, before its interval has passed. It is a third of
-    /// `unsaved_max_bytes`, which leaves two thirds for the entries that are applied while the checkpoint runs.
+    /// The size of uncheckpointed changes at which a checkpoint starts early, before its interval has passed.
+    /// It is a third of `unsaved_max_bytes`, which leaves two thirds for the entries that are applied while
+    /// the checkpoint runs.
     fn unsaved_wanted_bytes(&self) -> usize {
         self.unsaved_max_bytes / 3
     }
 
-    /// The total memory limit for changes to the state. It covers the changes since the last checkpoint, the changes of one
-    /// large write, and already checkpointed changes that open read views still keep in memory.
+    /// The total memory limit for changes to the state. It covers the changes since the last checkpoint, the
+    /// changes of one large write, and already checkpointed changes that open read views still keep in
+    /// memory.
     fn changes_max_bytes(&self) -> usize {
         self.unsaved_max_bytes.saturating_add(self.spill_threshold_bytes.saturating_mul(3))
     }

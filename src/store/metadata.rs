@@ -1,13 +1,14 @@
 //! The identity of a data directory: its node, its cluster and the peers that it has known.
 //!
-//! A directory's public key is permanent, and so is its node ID once it has log entries. Its cluster ID then changes only in a
-//! recovery from a lost quorum. A directory must never be opened under another node's identity, because its votes and its log
-//! would then count for that node.
+//! A directory's public key is permanent, and so is its node ID once it has log entries. Its cluster ID then
+//! changes only in a recovery from a lost quorum. A directory must never be opened under another node's
+//! identity, because its votes and its log would then count for that node.
 //!
 //! # Invariants
 //!
 //! - Each change is on disk before its call returns. Calls block for one small transaction.
-//! - A change that has failed may or may not be on disk. It can be repeated, and does not block later changes.
+//! - A change that has failed may or may not be on disk. It can be repeated, and does not block later
+//!   changes.
 //! - At most `PEERS_MAX_COUNT` peers are kept.
 //! - The format version of the whole directory is stored here. A newer format is refused.
 
@@ -43,23 +44,25 @@ use crate::files::format::record;
 /// The page cache size for the metadata database. It is small, because that database has only a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
 
-/// The most peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling the disk.
+/// The most peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling
+/// the disk.
 pub const PEERS_MAX_COUNT: usize = 1_024;
 
-/// How many boot IDs are stored. A boot ID is a random number that identifies one start of the node, and the most recent ones
-/// are kept. Each handshake with a peer carries them all.
+/// How many boot IDs are stored. A boot ID is a random number that identifies one start of the node, and the
+/// most recent ones are kept. Each handshake with a peer carries them all.
 const BOOTS_MAX_COUNT: usize = 256;
 
 /// The format number of a data directory that this build creates or migrates.
 ///
 /// Releases 0.1.0 and 0.1.1 both wrote the number 1. A directory from 0.1.0 is migrated to this format
-/// ([`crate::apply::legacy`]). A directory from 0.1.1 keeps the number 1, so that the node can still be downgraded until the
-/// cluster version is raised.
+/// ([`crate::apply::legacy`]). A directory from 0.1.1 keeps the number 1, so that the node can still be
+/// downgraded until the cluster version is raised.
 const FORMAT: u32 = 2;
 
 /// Maps each of the keys below to a value with a checksum. Must stay stable.
 const METADATA: TableDefinition<&str, &[u8]> = TableDefinition::new("metadata");
-/// The placeholder node ID of a directory whose node has not joined its cluster yet. No real node has this ID.
+/// The placeholder node ID of a directory whose node has not joined its cluster yet. No real node has this
+/// ID.
 const UNNAMED: NodeId = NodeId(0);
 
 /// The key of the directory's format number, a `u32`; see [`FORMAT`]. Must stay stable.
@@ -68,45 +71,49 @@ const FORMAT_KEY: &str = "format";
 const NODE_ID: &str = "node_id";
 /// The key of the node's `PublicKey`. Must stay stable.
 const PUBLIC_KEY: &str = "public_key";
-/// The key of the random `u64` that distinguishes this directory from others with the same node ID. Must stay stable.
+/// The key of the random `u64` that distinguishes this directory from others with the same node ID. Must stay
+/// stable.
 const INCARNATION: &str = "incarnation";
 /// The key of the `ClusterId`, which is stored once the node belongs to a cluster. Must stay stable.
 const CLUSTER_ID: &str = "cluster_id";
 /// The key of the known peers, a list of `(NodeId, NodeInfo)`. Must stay stable.
 const PEERS: &str = "peers";
-/// The key of a list with the `PublicKey` of each past or present cluster member. The least recent member comes first. Must stay
-/// stable.
+/// The key of a list with the `PublicKey` of each past or present cluster member. The least recent member
+/// comes first. Must stay stable.
 const ONCE_MEMBERS: &str = "once_members";
 /// The key of the cluster bootstrap (a `Founding`) that this node has agreed to, if any. Must stay stable.
 const FOUNDING: &str = "founding";
 /// The key of a flag that is `true` if a cluster has assigned this node's ID. Must stay stable.
 const ID_WAS_ASSIGNED: &str = "came_in";
-/// The key of the [`Roster`], which records the members that the setting `initial_cluster` names. It is stored only if the node
-/// has had that setting. Must stay stable.
+/// The key of the [`Roster`], which records the members that the setting `initial_cluster` names. It is
+/// stored only if the node has had that setting. Must stay stable.
 const ROSTER: &str = "roster";
 
 /// The key of a `u64` that counts how often a node was started on the directory. Must stay stable.
 const STARTS: &str = "starts";
 /// The key of the last starts' random boot IDs, a list of `u64` with the newest first. Must stay stable.
 const BOOTS: &str = "boots";
-/// The key of a list of `(PublicKey, Process)`, which is used to detect a peer whose data directory was rolled back. For each
-/// other node, it records that node's last known run, and how far its log and vote were on disk. Must stay stable.
+/// The key of a list of `(PublicKey, Process)`, which is used to detect a peer whose data directory was
+/// rolled back. For each other node, it records that node's last known run, and how far its log and vote were
+/// on disk. Must stay stable.
 const PROCESSES: &str = "processes";
-/// The key of a list of [`Voucher`], which are membership lists that other members have signed. Releases before 0.1.3 ignore it.
-/// Must stay stable.
+/// The key of a list of [`Voucher`], which are membership lists that other members have signed. Releases
+/// before 0.1.3 ignore it. Must stay stable.
 const VOUCHERS: &str = "vouchers";
-/// The key of the [`Proofs`], which record the data directories that were found to be rolled back. Releases before 0.1.4 ignore
-/// it. Must stay stable.
+/// The key of the [`Proofs`], which record the data directories that were found to be rolled back. Releases
+/// before 0.1.4 ignore it. Must stay stable.
 const PROOFS: &str = "proofs";
-/// The key of the `WindowTimer`, which times the period after an upgrade in which a downgrade is still possible. The node's
-/// count of starts is stored with the timer. Releases before 0.1.3 ignore this key. Must stay stable.
+/// The key of the `WindowTimer`, which times the period after an upgrade in which a downgrade is still
+/// possible. The node's count of starts is stored with the timer. Releases before 0.1.3 ignore this key. Must
+/// stay stable.
 const WINDOW: &str = "window";
 
-/// The key of the [`Recovery`] from a lost quorum, which is stored only while that recovery is in progress. Must stay stable.
+/// The key of the [`Recovery`] from a lost quorum, which is stored only while that recovery is in progress.
+/// Must stay stable.
 const RECOVERY: &str = "recovery";
 
-/// An unfinished recovery from a lost quorum. The recovery moves this node from its old cluster into a new one, in which it is
-/// the only member.
+/// An unfinished recovery from a lost quorum. The recovery moves this node from its old cluster into a new
+/// one, in which it is the only member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
     /// The ID of the old cluster, which has lost its quorum.
@@ -122,7 +129,8 @@ pub struct Metadata(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     path: PathBuf,
-    /// The disk on which the file is opened again after a failed change. It is `None` if the metadata is read-only.
+    /// The disk on which the file is opened again after a failed change. It is `None` if the metadata is
+    /// read-only.
     disk: Option<Arc<dyn Disk>>,
     /// The open file. A failed change closes it, because redb refuses all further access after one I/O error.
     database: Mutex<Option<Database>>,
@@ -130,7 +138,8 @@ struct Inner {
     node_id: NodeId,
     public_key: PublicKey,
     incarnation: u64,
-    /// Serializes changes, and is held while one is written to disk. Readers never take it, so a hanging disk does not block them.
+    /// Serializes changes, and is held while one is written to disk. Readers never take it, so a hanging disk
+    /// does not block them.
     writing: Mutex<()>,
     changing: Mutex<Changing>,
 }
@@ -154,12 +163,13 @@ struct Changing {
 }
 
 impl Metadata {
-    /// Opens or creates the metadata of a data directory. A new directory gets `node_id`, or ID 1 if that is `None`. An existing
-    /// one must match `public_key`, and also `node_id` if one is given.
+    /// Opens or creates the metadata of a data directory. A new directory gets `node_id`, or ID 1 if that is
+    /// `None`. An existing one must match `public_key`, and also `node_id` if one is given.
     ///
     /// # Errors
     ///
-    /// The directory has a different node ID or public key, has no node ID yet, has a newer format, is corrupt, or cannot be accessed.
+    /// The directory has a different node ID or public key, has no node ID yet, has a newer format, is
+    /// corrupt, or cannot be accessed.
     pub fn open(dir: &Path, node_id: Option<NodeId>, public_key: PublicKey) -> Result<Self, MetadataError> {
         Self::open_on(&RealDisk, dir, node_id, public_key)
     }
@@ -197,11 +207,13 @@ impl Metadata {
         open_file(&RealDisk, dir, None)
     }
 
-    /// Opens or creates the metadata of a data directory. A new directory has no node ID until a cluster assigns one.
+    /// Opens or creates the metadata of a data directory. A new directory has no node ID until a cluster
+    /// assigns one.
     ///
     /// # Errors
     ///
-    /// The directory belongs to a node with another public key, has a newer format, is corrupt, or cannot be accessed.
+    /// The directory belongs to a node with another public key, has a newer format, is corrupt, or cannot be
+    /// accessed.
     pub fn open_unnamed(disk: &dyn Disk, dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
         let Self(inner) = open_file(disk, dir, Some((UNNAMED, public_key)))?;
         if inner.public_key != public_key {
@@ -232,8 +244,9 @@ impl Metadata {
         self.0.node_id != UNNAMED
     }
 
-    /// Durably stores the node ID that a cluster has assigned, that cluster's ID, and the members to contact. Panics if the
-    /// directory already has a node ID. This consumes the handle, so the caller must reopen the metadata.
+    /// Durably stores the node ID that a cluster has assigned, that cluster's ID, and the members to contact.
+    /// Panics if the directory already has a node ID. This consumes the handle, so the caller must reopen the
+    /// metadata.
     ///
     /// # Errors
     ///
@@ -245,18 +258,20 @@ impl Metadata {
         self.assign((node_id, incarnation), cluster_id, members, &roster)
     }
 
-    /// Durably stores this node's ID and `roster`, if this node is one of a new cluster's initial members. `roster` records the
-    /// members that the setting `initial_cluster` names. The other initial members in it are also stored as this node's peers.
+    /// Durably stores this node's ID and `roster`, if this node is one of a new cluster's initial members.
+    /// `roster` records the members that the setting `initial_cluster` names. The other initial members in it
+    /// are also stored as this node's peers.
     ///
-    /// Panics if the directory already has a node ID. This consumes the handle, so the caller must reopen the metadata.
+    /// Panics if the directory already has a node ID. This consumes the handle, so the caller must reopen the
+    /// metadata.
     ///
     /// # Errors
     ///
     /// The write failed.
     pub fn name_initial_member(self, node_id: NodeId, roster: &Roster) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an ID is assigned to a directory that has none");
-        // The other initial members are stored as peers. A node with stored peers does not start a cluster of one, even if
-        // `initial_cluster` is later removed from its settings.
+        // The other initial members are stored as peers. A node with stored peers does not start a cluster of
+        // one, even if `initial_cluster` is later removed from its settings.
         let peers: Vec<_> = roster.initial.iter().filter(|(other, _)| **other != node_id).collect();
         self.change(|table| {
             put(table, NODE_ID, &node_id)?;
@@ -332,7 +347,8 @@ impl Metadata {
         })))
     }
 
-    /// The number of metadata values that are set and not empty. They are counted in memory, without reading the table.
+    /// The number of metadata values that are set and not empty. They are counted in memory, without reading
+    /// the table.
     pub(super) fn record_count(&self) -> u64 {
         const ALWAYS_THERE: u64 = 4;
         let sometimes = [
@@ -376,8 +392,8 @@ impl Metadata {
         self.0.public_key
     }
 
-    /// A random number that was generated when the directory was created. If the same node ID later appears with another number,
-    /// that node has lost its disk.
+    /// A random number that was generated when the directory was created. If the same node ID later appears
+    /// with another number, that node has lost its disk.
     pub fn incarnation(&self) -> u64 {
         self.0.incarnation
     }
@@ -387,7 +403,8 @@ impl Metadata {
         self.lock().cluster_id
     }
 
-    /// Binds the directory to a cluster. The ID is on disk when the call returns. Adopting the same ID again changes nothing.
+    /// Binds the directory to a cluster. The ID is on disk when the call returns. Adopting the same ID again
+    /// changes nothing.
     ///
     /// # Errors
     ///
@@ -404,14 +421,14 @@ impl Metadata {
         Ok(())
     }
 
-    /// Returns the unfinished recovery from a lost quorum, if there is one. Such a recovery moves this node into a new cluster
-    /// of its own.
+    /// Returns the unfinished recovery from a lost quorum, if there is one. Such a recovery moves this node
+    /// into a new cluster of its own.
     pub fn recovery(&self) -> Option<Recovery> {
         self.lock().recovery
     }
 
-    /// Begins a recovery from a lost quorum: stores the new cluster's ID, and forgets all peers. The node refuses to start until
-    /// `end_recovery` has been called.
+    /// Begins a recovery from a lost quorum: stores the new cluster's ID, and forgets all peers. The node
+    /// refuses to start until `end_recovery` has been called.
     pub(super) fn begin_recovery(&self, recovery: Recovery) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
         let nobody: Vec<(NodeId, NodeInfo)> = Vec::new();
@@ -459,8 +476,8 @@ impl Metadata {
         self.lock().founding.clone()
     }
 
-    /// Durably records that this node has agreed to `founding`, a proposal to bootstrap a new cluster. This replaces the record
-    /// of any earlier attempt that failed.
+    /// Durably records that this node has agreed to `founding`, a proposal to bootstrap a new cluster. This
+    /// replaces the record of any earlier attempt that failed.
     ///
     /// # Errors
     ///
@@ -498,8 +515,8 @@ impl Metadata {
         if self.peers() == peers && self.once_members() == once_members {
             return Ok(());
         }
-        // Peers are stored as `(NodeId, NodeInfo)` pairs, because `Peer` has flattened serde fields, which JSON can encode but
-        // postcard cannot.
+        // Peers are stored as `(NodeId, NodeInfo)` pairs, because `Peer` has flattened serde fields, which
+        // JSON can encode but postcard cannot.
         let pairs: Vec<(NodeId, &NodeInfo)> = peers.iter().map(|peer| (peer.node_id, &peer.info)).collect();
         self.change(|table| {
             put(table, PEERS, &pairs)?;
@@ -525,8 +542,8 @@ impl Metadata {
         self.lock().boots.clone()
     }
 
-    /// Records a start of this node: increments the stored count of starts, and adds a new random boot ID. Both are on disk when
-    /// the call returns, and so before any other node can learn of this start.
+    /// Records a start of this node: increments the stored count of starts, and adds a new random boot ID.
+    /// Both are on disk when the call returns, and so before any other node can learn of this start.
     ///
     /// # Errors
     ///
@@ -547,12 +564,14 @@ impl Metadata {
         Ok(())
     }
 
-    /// For each other node, its last known run and how far its log and vote were on disk, as stored by `save_processes`.
+    /// For each other node, its last known run and how far its log and vote were on disk, as stored by
+    /// `save_processes`.
     pub fn processes(&self) -> Vec<(PublicKey, Process)> {
         self.lock().processes.clone()
     }
 
-    /// Replaces the stored list that records, for each other node, its last known run and how far its log and vote were on disk.
+    /// Replaces the stored list that records, for each other node, its last known run and how far its log and
+    /// vote were on disk.
     ///
     /// # Errors
     /// The list has too many nodes, or the write failed.
@@ -589,7 +608,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Opens the file again after a failed change. Refuses the metadata of another data directory at the same path.
+    /// Opens the file again after a failed change. Refuses the metadata of another data directory at the same
+    /// path.
     fn reopen(&self) -> Result<Database, MetadataError> {
         let Inner { disk, path, incarnation, .. } = &*self.0;
         let disk = disk.as_deref().expect("read-only metadata is never changed");
@@ -611,14 +631,14 @@ impl Metadata {
     }
 }
 
-/// Durably sets the data directory's format number to `FORMAT`. Builds that know only an earlier format refuse the directory
-/// from then on.
+/// Durably sets the data directory's format number to `FORMAT`. Builds that know only an earlier format
+/// refuse the directory from then on.
 pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataError> {
     open_file(disk, dir, None)?.save(FORMAT_KEY, &FORMAT)
 }
 
-/// Opens or creates the metadata file without checking its node ID or public key. A new file is initialized with the node ID and
-/// public key in `identity`, if that is given.
+/// Opens or creates the metadata file without checking its node ID or public key. A new file is initialized
+/// with the node ID and public key in `identity`, if that is given.
 fn open_file(
     disk: &dyn Disk,
     dir: &Path,

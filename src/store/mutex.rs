@@ -1,4 +1,5 @@
-//! Two functions that lock a mutex: `lock` panics if the mutex is poisoned, and `lock_anyway` ignores poisoning.
+//! Two functions that lock a mutex: `lock` panics if the mutex is poisoned, and `lock_anyway` ignores
+//! poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

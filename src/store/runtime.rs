@@ -1,5 +1,5 @@
-//! The async runtime for Raft's tasks, timers and channels: Tokio in normal builds, or a simulated runtime in simulation builds.
-//! It also has functions that run blocking work.
+//! The async runtime for Raft's tasks, timers and channels: Tokio in normal builds, or a simulated runtime in
+//! simulation builds. It also has functions that run blocking work.
 
 #[cfg(not(madsim))]
 pub use openraft_rt_tokio::TokioRuntime as Runtime;
@@ -10,12 +10,12 @@ pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 use std::io;
 use std::pin::Pin;
 
-/// The longest encoded request that is decoded directly in an async task. Decoding a request of this length that consists of
-/// tiny operations takes about two milliseconds.
+/// The longest encoded request that is decoded directly in an async task. Decoding a request of this length
+/// that consists of tiny operations takes about two milliseconds.
 pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
 
-/// Constructs a future directly in its heap allocation. `Box::pin` would construct it on the stack, and then copy all of it,
-/// including kilobytes that are not in use yet.
+/// Constructs a future directly in its heap allocation. `Box::pin` would construct it on the stack, and then
+/// copy all of it, including kilobytes that are not in use yet.
 pub fn boxed_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
 }
@@ -33,7 +33,8 @@ where
     // Tokio's pool is used directly, because openraft's runtime starts a thread for each call.
     #[cfg(not(madsim))]
     {
-        // The work and its result are boxed, because Tokio's task code is compiled again for each type that is spawned.
+        // The work and its result are boxed, because Tokio's task code is compiled again for each type that
+        // is spawned.
         let work: Box<dyn FnOnce() -> Box<dyn std::any::Any + Send> + Send> = Box::new(|| Box::new(work()));
         let result = tokio::task::spawn_blocking(work).await?;
         Ok(*result.downcast().expect("the work returns its own type"))

@@ -1,11 +1,13 @@
 //! The state machine that openraft drives.
 //!
-//! Committed log entries are applied in batches. A client gets the answer to its write only once readers can see that write.
+//! Committed log entries are applied in batches. A client gets the answer to its write only once readers can
+//! see that write.
 //!
 //! # Invariants
 //!
-//! A batch ends as soon as it reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or `APPLY_BATCH_MAX_OPERATIONS`, so its
-//! last entry may take it past a limit. Entries are applied in the order of their index, each once.
+//! A batch ends as soon as it reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or
+//! `APPLY_BATCH_MAX_OPERATIONS`, so its last entry may take it past a limit. Entries are applied in the order
+//! of their index, each once.
 
 use std::io;
 use std::sync::Arc;
@@ -61,7 +63,8 @@ pub struct StateMachine {
     space: Arc<Space>,
     newer_auth: Arc<NewerAuth>,
     awaited: Arc<AwaitedWrites>,
-    /// The newest cluster version that this node supports. The node must not apply the requests of a newer version.
+    /// The newest cluster version that this node supports. The node must not apply the requests of a newer
+    /// version.
     supports: ClusterVersion,
 }
 
@@ -79,7 +82,8 @@ impl StateMachine {
         }
     }
 
-    /// Sets the tracker of free disk space. Snapshots and other background work use it to avoid filling the disk.
+    /// Sets the tracker of free disk space. Snapshots and other background work use it to avoid filling the
+    /// disk.
     #[must_use]
     pub fn within(self, space: Arc<Space>) -> Self {
         self.state.keep_within(space.clone());
@@ -92,8 +96,8 @@ impl StateMachine {
         Self { supports, ..self }
     }
 
-    /// Fails if the stored cluster version is newer than this build supports, because the log may then hold requests that this
-    /// build does not know.
+    /// Fails if the stored cluster version is newer than this build supports, because the log may then hold
+    /// requests that this build does not know.
     ///
     /// # Errors
     /// [`StateError::ClusterVersion`], or another error if the state cannot be read.
@@ -113,8 +117,8 @@ impl StateMachine {
         }
     }
 
-    /// The last log index that Raft's current snapshot covers. That snapshot is either a snapshot file, or a checkpoint of the
-    /// state that stands in for one.
+    /// The last log index that Raft's current snapshot covers. That snapshot is either a snapshot file, or a
+    /// checkpoint of the state that stands in for one.
     pub fn snapshot_index(&self) -> Option<u64> {
         let current = self.state.snapshots().current_or_checkpoint();
         current.and_then(|(meta, _)| meta.last_log_id).map(|last| last.index)
@@ -134,7 +138,8 @@ impl StateMachine {
         self.space.clone()
     }
 
-    /// Returns the handle through which snapshots from other nodes are received into this state's snapshot directory.
+    /// Returns the handle through which snapshots from other nodes are received into this state's snapshot
+    /// directory.
     pub fn inbox(&self) -> SnapshotInbox {
         SnapshotInbox::new(self.state.snapshots().clone())
     }
@@ -188,11 +193,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// Returns a snapshot builder, or `None` if `force` is false and a snapshot would not fit onto the disk. A failed snapshot
-    /// would stop the node, so it is deferred instead. Raft then keeps its log, and asks again later.
+    /// Returns a snapshot builder, or `None` if `force` is false and a snapshot would not fit onto the disk.
+    /// A failed snapshot would stop the node, so it is deferred instead. Raft then keeps its log, and asks
+    /// again later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // At startup, Raft forces a snapshot if none covers the purged entries. That must succeed even on a full disk, so the
-        // last checkpoint serves as the snapshot.
+        // At startup, Raft forces a snapshot if none covers the purged entries. That must succeed even on a
+        // full disk, so the last checkpoint serves as the snapshot.
         let kind = match force {
             true => Ok(SnapshotKind::LastCheckpoint),
             false => snapshot_builder::form_for_purge(&self.state, &self.space).await,

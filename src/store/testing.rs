@@ -1,4 +1,5 @@
-//! The simulated disk and runtime, and what else tests of other crates and the simulation use. No node has any of it.
+//! The simulated disk and runtime, and what else tests of other crates and the simulation use. No node has
+//! any of it.
 
 #[cfg(any(test, feature = "simulated-disk"))]
 pub mod digest;

@@ -14,8 +14,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::Runtime,
 );
 
-/// An encoded request. The node that receives the client's request encodes it once. The log, the network and the state machine
-/// then share the same bytes, and the state machine decodes them.
+/// An encoded request. The node that receives the client's request encodes it once. The log, the network and
+/// the state machine then share the same bytes, and the state machine decodes them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display, derive_more::Debug)]
 #[display("{} B", _0.len())]
 #[debug("{} B", _0.len())]
@@ -24,7 +24,8 @@ pub struct Proposal(pub Bytes);
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Applied {
-    /// There is no reply, because the entry was blank or a membership change, or because no task waits for its result.
+    /// There is no reply, because the entry was blank or a membership change, or because no task waits for
+    /// its result.
     Nothing,
     /// The reply to the request, or why it was refused. Both are the same on every replica.
     Request(Result<Reply, KvError>),

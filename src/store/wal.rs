@@ -1,19 +1,21 @@
-//! The Raft log on disk. It stores entries, votes, and the IDs of the last committed and last purged entries as records in
-//! segment files (`wal/format.rs`).
+//! The Raft log on disk. It stores entries, votes, and the IDs of the last committed and last purged entries
+//! as records in segment files (`wal/format.rs`).
 //!
-//! A call that changes the log updates the in-memory view (`wal/view.rs`) at once, and queues the write. A vote is the
-//! exception: it enters the view only once it is on disk. One thread owns the files, and writes the queued changes in batches,
-//! each with one write and one sync. Votes, appends, truncations and purges share one queue, because reordering them loses data.
+//! A call that changes the log updates the in-memory view (`wal/view.rs`) at once, and queues the write. A
+//! vote is the exception: it enters the view only once it is on disk. One thread owns the files, and writes
+//! the queued changes in batches, each with one write and one sync. Votes, appends, truncations and purges
+//! share one queue, because reordering them loses data.
 //!
-//! The log must never report a write as done before it is on disk. It must never write again after a write failed, because the
-//! disk's content is then unknown.
+//! The log must never report a write as done before it is on disk. It must never write again after a write
+//! failed, because the disk's content is then unknown.
 //!
 //! # Invariants
 //!
 //! - An append returns at once unless [`MemorySizes::log_queue_bytes`] are queued.
 //! - A write holds at most `BATCH_MAX_BYTES`, unless one change is larger.
 //! - The committed ID on disk never refers to an entry that is not on disk.
-//! - The log is never purged past the state machine's last durable checkpoint. The file of a purged segment is reused or removed.
+//! - The log is never purged past the state machine's last durable checkpoint. The file of a purged segment
+//!   is reused or removed.
 
 mod error;
 mod files;
@@ -74,15 +76,15 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// The log's directory in a data directory. Must stay stable.
 pub const LOG_DIR: &str = "raft-log";
 
-/// The most bytes of entries in one write, unless a single entry is larger. Writing this much takes about as long as a sync, so
-/// larger writes would gain little. The limit is small in tests, so that an append is split into several writes, and a simulated
-/// power cut can fall between them.
+/// The most bytes of entries in one write, unless a single entry is larger. Writing this much takes about as
+/// long as a sync, so larger writes would gain little. The limit is small in tests, so that an append is
+/// split into several writes, and a simulated power cut can fall between them.
 const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 1024 };
 
 const _: () = assert!(BATCH_MAX_BYTES < MemorySizes::within(0).log_queue_bytes);
 
-/// The Raft log, stored in segment files by a writer thread. Dropping it waits until the thread has written all queued changes
-/// and exited.
+/// The Raft log, stored in segment files by a writer thread. Dropping it waits until the thread has written
+/// all queued changes and exited.
 #[derive(Debug)]
 pub struct DiskLog {
     shared: Arc<Shared>,
@@ -96,7 +98,8 @@ struct Shared {
     alarm: CorruptionAlarm,
     watermarks: Arc<Watermarks>,
     state: Mutex<State>,
-    /// Notified whenever the writer thread has finished a write or has failed. It wakes appends that wait for space in the queue.
+    /// Notified whenever the writer thread has finished a write or has failed. It wakes appends that wait for
+    /// space in the queue.
     drained: Notify,
 }
 
@@ -105,8 +108,8 @@ struct State {
     view: LogView,
     /// The segments and the location of each entry in them, as of the last synced write.
     catalog: LogCatalog,
-    /// The queue to the writer thread, or `None` once the log is dropped. Changes are sent while the lock on this struct is
-    /// held, so that they are queued in the order in which they changed the in-memory view.
+    /// The queue to the writer thread, or `None` once the log is dropped. Changes are sent while the lock on
+    /// this struct is held, so that they are queued in the order in which they changed the in-memory view.
     queue: Option<queue::Sender>,
     queued_bytes: usize,
     memory: MemorySizes,
@@ -116,12 +119,13 @@ struct State {
 }
 
 impl DiskLog {
-    /// Opens the log in the directory `path`, or creates an empty log if there is none. It blocks on the disk, so call it on a
-    /// thread that may block.
+    /// Opens the log in the directory `path`, or creates an empty log if there is none. It blocks on the
+    /// disk, so call it on a thread that may block.
     ///
     /// # Errors
     ///
-    /// Fails if a file cannot be opened, is corrupt or is not a log segment, or if a part of the log is missing.
+    /// Fails if a file cannot be opened, is corrupt or is not a log segment, or if a part of the log is
+    /// missing.
     pub fn open(path: &Path, watermarks: Arc<Watermarks>) -> Result<Self, OpenLogError> {
         Self::open_on(Arc::new(RealDisk), path, watermarks)
     }
@@ -210,8 +214,9 @@ impl DiskLog {
         }
     }
 
-    /// Returns the ID up to which the log may be purged now: `to`, or the last entry in the state's checkpoint if that is lower.
-    /// Returns `None` if nothing can be purged. Any entries that remain up to `to` are left for a later purge.
+    /// Returns the ID up to which the log may be purged now: `to`, or the last entry in the state's
+    /// checkpoint if that is lower. Returns `None` if nothing can be purged. Any entries that remain up to
+    /// `to` are left for a later purge.
     async fn purgeable(&self, to: LogId) -> Result<Option<LogId>, LogError> {
         let durable = self.shared.watermarks.checkpointed();
         #[cfg(madsim)]
@@ -252,12 +257,12 @@ impl State {
         self.failure.as_ref().map_or(Ok(()), |failure| Err(LogError::Failed(Arc::clone(failure))))
     }
 
-    /// Queues a change for the writer thread. The caller must already have applied the change to the in-memory view, unless the
-    /// change is a vote.
+    /// Queues a change for the writer thread. The caller must already have applied the change to the
+    /// in-memory view, unless the change is a vote.
     fn send(&mut self, change: LogChange) {
         let position = match &change {
-            // A long append is split into several writes, and the view may already hold all of its entries. So use the position
-            // of this write's last entry instead of the view's end.
+            // A long append is split into several writes, and the view may already hold all of its entries.
+            // So use the position of this write's last entry instead of the view's end.
             LogChange::Append { entries, .. } => {
                 entries.last().map_or(self.view.position(), |last| self.view.position_at(last.log_id.index))
             }
@@ -355,8 +360,9 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
             if !state.view.truncate_after(last)? {
                 return Ok(());
             }
-            // Lower the flushed index, which limits how far a checkpoint of the state may go, before the entries are removed
-            // from the disk. Otherwise a checkpoint could include entries that the log on disk no longer has.
+            // Lower the flushed index, which limits how far a checkpoint of the state may go, before the
+            // entries are removed from the disk. Otherwise a checkpoint could include entries that the log on
+            // disk no longer has.
             self.shared.watermarks.set_flushed(state.view.flushed());
             let (ack, written) = oneshot::channel();
             let next = state.view.indexes().end;

@@ -1,9 +1,9 @@
-//! The fuzz targets that `fuzz/` runs. Each passes arbitrary bytes to the decoders for one network protocol, or for tickets. It
-//! then checks the properties that must hold for any input.
+//! The fuzz targets that `fuzz/` runs. Each passes arbitrary bytes to the decoders for one network protocol,
+//! or for tickets. It then checks the properties that must hold for any input.
 //!
-//! Requests are read by the same functions that read them from a connection. The RPC library irpc reads some messages itself,
-//! and those are decoded here in the same way as it does. The first byte of an input selects which side of the protocol receives
-//! the remaining bytes.
+//! Requests are read by the same functions that read them from a connection. The RPC library irpc reads some
+//! messages itself, and those are decoded here in the same way as it does. The first byte of an input selects
+//! which side of the protocol receives the remaining bytes.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -62,8 +62,8 @@ thread_local! {
         .expect("a runtime needs little");
 }
 
-/// Polls `work` once, and returns its result. Panics if the future is not ready, which must not happen because all of its input
-/// is in memory.
+/// Polls `work` once, and returns its result. Panics if the future is not ready, which must not happen
+/// because all of its input is in memory.
 fn at_once<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.with(|runtime| {
         let _clock = runtime.enter();
@@ -71,8 +71,8 @@ fn at_once<T>(work: impl Future<Output = T>) -> T {
     })
 }
 
-/// Reads the first message of a stream, and checks that it survives being encoded and decoded again. Returns `None` if the
-/// message is invalid.
+/// Reads the first message of a stream, and checks that it survives being encoded and decoded again. Returns
+/// `None` if the message is invalid.
 fn first<T: Serialize + DeserializeOwned>(recv: &mut &[u8]) -> Option<T> {
     let value: T = at_once(read_first(recv)).ok()?;
     comes_back(&value);
@@ -115,8 +115,8 @@ pub fn wire_hello(input: &[u8]) -> bool {
     }
 }
 
-/// Fuzzes the decoders of the Raft protocol `aspen/raft/2`. The first byte selects whether the rest is a stream of requests, or
-/// one of the kinds of answer.
+/// Fuzzes the decoders of the Raft protocol `aspen/raft/2`. The first byte selects whether the rest is a
+/// stream of requests, or one of the kinds of answer.
 pub fn wire_raft(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -165,8 +165,8 @@ fn forwarded(request: &ForwardRequest) {
         ForwardRequest::Propose(proposal) => {
             fuzz::request(proposal);
         }
-        // Checks that the peer's addresses convert to an iroh address without a panic. They are untrusted input, and a real node
-        // would dial them later.
+        // Checks that the peer's addresses convert to an iroh address without a panic. They are untrusted
+        // input, and a real node would dial them later.
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
             endpoint_addr(&peer.info);
         }
@@ -196,9 +196,9 @@ pub fn wire_client(input: &[u8]) -> bool {
     }
 }
 
-/// Fuzzes the decoders of the join protocol `aspen/join/2`, which even an unauthenticated caller may use. Also covers the
-/// protocols `aspen/name/1`, `aspen/voucher/1`, `aspen/apply/1` and `aspen/recovery/1`. The first byte selects the protocol, and
-/// whether the rest is a request or an answer.
+/// Fuzzes the decoders of the join protocol `aspen/join/2`, which even an unauthenticated caller may use.
+/// Also covers the protocols `aspen/name/1`, `aspen/voucher/1`, `aspen/apply/1` and `aspen/recovery/1`. The
+/// first byte selects the protocol, and whether the rest is a request or an answer.
 pub fn wire_join(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -206,8 +206,8 @@ pub fn wire_join(input: &[u8]) -> bool {
             let taken = at_once(read_first_within(&mut recv, JOIN_REQUEST_MAX_BYTES));
             let Ok::<JoinProtocol, _>(JoinProtocol::Join(request)) = taken else { return false };
             comes_back(&request);
-            // Checks that the joining node's addresses convert to an iroh address without a panic. They are untrusted input, and
-            // a real node would dial them later.
+            // Checks that the joining node's addresses convert to an iroh address without a panic. They are
+            // untrusted input, and a real node would dial them later.
             if let Some(info) = &request.info {
                 endpoint_addr(info);
             }
@@ -231,7 +231,8 @@ pub fn wire_join(input: &[u8]) -> bool {
 
 /// Fuzzes `aspen/snapshot/2`: the sender's stream, including the snapshot's bytes, or the receiver's answer.
 ///
-/// It checks that a received file has the announced length, and that the file is either a valid snapshot or is refused.
+/// It checks that a received file has the announced length, and that the file is either a valid snapshot or
+/// is refused.
 pub fn wire_snapshot(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -271,16 +272,16 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
 
 /// Fuzzes the texts that people copy: tickets, IDs, keys and addresses. The first byte selects the kind.
 ///
-/// Each text must parse, or be refused with an error message. A parsed value must print as text that parses to the
-/// same value.
+/// Each text must parse, or be refused with an error message. A parsed value must print as text that parses
+/// to the same value.
 pub fn ticket(input: &[u8]) -> bool {
     let Some((&kind, rest)) = input.split_first() else { return false };
     let text = String::from_utf8_lossy(rest);
     match kind {
         b'n' => is_text_of::<NodeTicket>(&text).is_some_and(usable),
         b'j' => is_text_of::<JoinTicket>(&text).is_some(),
-        // For these values of the first byte, the input is a ticket's raw bytes, which are converted to text here. A fuzzer
-        // would rarely guess a text with the right prefix and valid base32.
+        // For these values of the first byte, the input is a ticket's raw bytes, which are converted to text
+        // here. A fuzzer would rarely guess a text with the right prefix and valid base32.
         b'N' => is_text_of::<NodeTicket>(&as_text::<NodeTicket>(rest)).is_some_and(usable),
         b'J' => is_text_of::<JoinTicket>(&as_text::<JoinTicket>(rest)).is_some(),
         b'C' => is_text_of::<ClientTicket>(&as_text::<ClientTicket>(rest)).is_some(),
@@ -323,7 +324,8 @@ where
 
 fn message(value: &impl Serialize) -> Vec<u8> {
     let content = postcard::to_stdvec(value).expect("messages can be encoded");
-    // Prefix the message with its length. postcard encodes a number as the same varint that the wire format uses for that prefix.
+    // Prefix the message with its length. postcard encodes a number as the same varint that the wire format
+    // uses for that prefix.
     let mut message = postcard::to_stdvec(&(content.len() as u64)).expect("a number can be encoded");
     message.extend(content);
     message

@@ -1,9 +1,10 @@
-//! The network layer of a node: one iroh endpoint, identified by the node's public key, with a separate QUIC connection for each
-//! purpose.
+//! The network layer of a node: one iroh endpoint, identified by the node's public key, with a separate QUIC
+//! connection for each purpose.
 //!
-//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and sessions between actors on
-//! different nodes. From an unknown peer it must never read more than one short message, such as a request with a ticket or with
-//! a proof of the cluster secret. A failure of one stream must never affect another stream.
+//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and sessions
+//! between actors on different nodes. From an unknown peer it must never read more than one short message,
+//! such as a request with a ticket or with a proof of the cluster secret. A failure of one stream must never
+//! affect another stream.
 //!
 //! The components start in this order, each built from the one before it:
 //!
@@ -14,10 +15,10 @@
 //!
 //! # Invariants
 //!
-//! - A connection for a protocol between known nodes is checked twice: the peer's public key and the protocol in the handshake,
-//!   and then the content of its first message, the hello.
-//! - Until a connection is admitted, it is limited to two streams and a receive window of 64 KiB. Unauthenticated callers get
-//!   only a limited share of the handshakes.
+//! - A connection for a protocol between known nodes is checked twice: the peer's public key and the protocol
+//!   in the handshake, and then the content of its first message, the hello.
+//! - Until a connection is admitted, it is limited to two streams and a receive window of 64 KiB.
+//!   Unauthenticated callers get only a limited share of the handshakes.
 //! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.
 //! - Bulk data, such as log entries and snapshots, never shares a connection with heartbeats and votes.
 
@@ -40,8 +41,10 @@ pub use self::peer::connection::errors::DialFailure;
 pub use self::peer::connection::links::PeerConnection;
 pub use self::peer::connection::rate_limit::UNAUTHENTICATED_CALLERS_MAX_COUNT;
 
-/// The timeout for setting up a connection, which covers the QUIC handshake and the exchange of the first message (the hello).
+/// The timeout for setting up a connection, which covers the QUIC handshake and the exchange of the first
+/// message (the hello).
 pub const WIRE_CONNECT_TIMEOUT_MS: u64 = 3_000;
 
-/// After a node's address changes, the other nodes on the same network must find the node again within this time.
+/// After a node's address changes, the other nodes on the same network must find the node again within this
+/// time.
 pub const FOLLOWED_WITHIN_MS: u64 = 5_000;

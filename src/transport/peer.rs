@@ -1,5 +1,5 @@
-//! The protocols that Aspen serves on its peer port: connection setup, Raft RPCs, joining a cluster, address discovery, and
-//! tunnels for client requests.
+//! The protocols that Aspen serves on its peer port: connection setup, Raft RPCs, joining a cluster, address
+//! discovery, and tunnels for client requests.
 
 pub mod bootstrap;
 pub mod cause_report;

@@ -1,8 +1,9 @@
 //! Reads files that hold a secret key or a token.
 //!
-//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other users can access is
-//! refused, because its secret may have leaked. systemd's credential files may be group-readable, because the access control
-//! list for the unit's user makes them look that way. They are refused only if other users can access them.
+//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other
+//! users can access is refused, because its secret may have leaked. systemd's credential files may be
+//! group-readable, because the access control list for the unit's user makes them look that way. They are
+//! refused only if other users can access them.
 //!
 //! # Invariants
 //!
@@ -18,7 +19,8 @@ use aspen_client::token::HttpToken;
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
 
-/// Size limit of a file that holds a key or a token. Two tokens of the maximum length, encoded in UTF-16, take a quarter of it.
+/// Size limit of a file that holds a key or a token. Two tokens of the maximum length, encoded in UTF-16,
+/// take a quarter of it.
 const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 
 /// The text of a key or token, with surrounding white space trimmed. It is never empty.
@@ -37,7 +39,8 @@ impl Secret {
         &self.0
     }
 
-    /// Parses the secret as an iroh secret key. Returns `None` unless it is 64 hex digits, in upper or lower case.
+    /// Parses the secret as an iroh secret key. Returns `None` unless it is 64 hex digits, in upper or lower
+    /// case.
     pub fn to_key(&self) -> Option<SecretKey> {
         let bytes = HEXLOWER.decode(text::encoded_word(&self.0).as_bytes()).ok()?;
         Some(SecretKey::from_bytes(&bytes.try_into().ok()?))
@@ -88,8 +91,8 @@ pub enum SecretFileError {
     Empty { path: PathBuf },
 }
 
-/// Reads the secret in the file at `path`, skipping comments and empty lines. Only the file's owner may have access to it,
-/// except that a file under systemd's `credentials_dir` may also be readable by its group.
+/// Reads the secret in the file at `path`, skipping comments and empty lines. Only the file's owner may have
+/// access to it, except that a file under systemd's `credentials_dir` may also be readable by its group.
 ///
 /// # Errors
 ///
@@ -98,8 +101,8 @@ pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, Secre
     secret_in(&read_text(path, credentials_dir)?, path.to_owned())
 }
 
-/// Like [`read`], but also accepts a pipe, such as `<(pass show aspen)`. Use it only for a secret that is read once. A node
-/// reads its secret files repeatedly, so it cannot use a pipe.
+/// Like [`read`], but also accepts a pipe, such as `<(pass show aspen)`. Use it only for a secret that is
+/// read once. A node reads its secret files repeatedly, so it cannot use a pipe.
 ///
 /// # Errors
 ///
@@ -120,8 +123,8 @@ fn secret_in(saved: &str, path: PathBuf) -> Result<Secret, SecretFileError> {
     })
 }
 
-/// Checks a file with a token or a shared secret for likely mistakes, and returns a warning if it finds one. For example, quotes
-/// around a secret are read as part of the secret.
+/// Checks a file with a token or a shared secret for likely mistakes, and returns a warning if it finds one.
+/// For example, quotes around a secret are read as part of the secret.
 pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     let saved = read_text(path, credentials_dir).ok()?;
     let secrets = text::secret_lines(&saved);
@@ -137,8 +140,8 @@ pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     Some(format!("the secret file {} {doubt}", path.display()))
 }
 
-/// Checks that only its owner has access to a secret file. A file under systemd's `credentials_dir` may also be accessible to
-/// its group.
+/// Checks that only its owner has access to a secret file. A file under systemd's `credentials_dir` may also
+/// be accessible to its group.
 ///
 /// # Errors
 ///

@@ -1,11 +1,13 @@
-//! Generates the pages in `docs/reference/` and `aspen.example.toml` from the code, and fails if one is stale.
+//! Generates the pages in `docs/reference/` and `aspen.example.toml` from the code, and fails if one is
+//! stale.
 //!
 //! ```text
 //! ASPEN_WRITE_REFERENCE=1 cargo test --test it reference::
 //! ```
 //!
-//! That command rewrites them. The prose of a page is in its template, beside its module. A placeholder in double braces
-//! is either a part that the module generates, or an expression of constants such as `{{REQUEST_MAX_BYTES}}`.
+//! That command rewrites them. The prose of a page is in its template, beside its module. A placeholder in
+//! double braces is either a part that the module generates, or an expression of constants such as
+//! `{{REQUEST_MAX_BYTES}}`.
 
 mod cli;
 mod configuration;

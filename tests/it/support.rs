@@ -65,7 +65,8 @@ pub fn skipped(test: &str, reason: &str) {
     writeln!(std::io::stderr(), "skipped: {test}: {reason}").ok();
 }
 
-/// Text that a node cannot compress, for values that must fill a disk, a log or a link. Each number gives another one.
+/// Text that a node cannot compress, for values that must fill a disk, a log or a link. Each number gives
+/// another one.
 pub fn noise(number: usize, bytes: usize) -> String {
     // LZ4 finds no repetition that is more than 64 KiB away.
     static LETTERS: LazyLock<String> =

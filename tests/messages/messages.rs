@@ -1,5 +1,6 @@
-//! The messages in `src/model/messages` are those that `src/model/proto` describes. They are kept, so that a build takes
-//! no compiler of protobuf. `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages` writes them anew.
+//! The messages in `src/model/messages` are those that `src/model/proto` describes. They are kept, so that a
+//! build takes no compiler of protobuf. `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages` writes
+//! them anew.
 
 use std::fs;
 use std::path::Path;

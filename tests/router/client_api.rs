@@ -44,8 +44,8 @@ async fn three(storage: Storage) -> (AspenRouter, [Services; 3]) {
     (router, services)
 }
 
-/// Decides the fate of the answer to the `nth` forwarded request from now on. A change of members is the second request,
-/// behind the one that confirms the quorum.
+/// Decides the fate of the answer to the `nth` forwarded request from now on. A change of members is the
+/// second request, behind the one that confirms the quorum.
 fn disturb_answer(router: &AspenRouter, nth: usize, fate: Fate) {
     let (mut count, mut fate) = (0, Some(fate));
     router.after(move |rpc| {

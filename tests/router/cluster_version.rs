@@ -1,5 +1,5 @@
-//! The cluster's version: it rises with the last member that is upgraded, whoever leads then, and an old program stops
-//! before it applies what it does not know.
+//! The cluster's version: it rises with the last member that is upgraded, whoever leads then, and an old
+//! program stops before it applies what it does not know.
 
 use std::sync::Arc;
 
@@ -35,7 +35,8 @@ fn version(router: &AspenRouter, id: u64) -> u32 {
     router.reader(id).cluster_version().unwrap().0
 }
 
-/// Voters with new programs, and the learner 4 with an old one. All of them look after the version while they lead.
+/// Voters with new programs, and the learner 4 with an old one. All of them look after the version while they
+/// lead.
 async fn with_an_old_learner(storage: Storage) -> (AspenRouter, Vec<AbortOnDropHandle<()>>) {
     let mut router = AspenRouter::new(storage);
     for id in [1, 2, 3, 4] {
@@ -154,7 +155,8 @@ async fn each_start_of_a_member_is_recorded(storage: Storage) {
     router.eventually("a start of the same program is recorded", is_recorded).await;
 }
 
-/// Stops node 3 with an old program on its disk, and has the others raise the version. Returns the last index.
+/// Stops node 3 with an old program on its disk, and has the others raise the version. Returns the last
+/// index.
 async fn raised_without_node_3(storage: Storage) -> (AspenRouter, Vec<AbortOnDropHandle<()>>) {
     let (mut router, mut looked_after) = with_an_old_learner(storage).await;
     drop(looked_after.pop());

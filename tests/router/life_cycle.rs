@@ -240,7 +240,8 @@ async fn a_leader_continues_without_a_follower_whose_log_is_gone(storage: Storag
     router.assert_same_state(&[1, 2], last).await;
 }
 
-/// openraft replaces its clients of a follower that has moved, but remembers how far that follower's log went.
+/// openraft replaces its clients of a follower that has moved, but remembers how far that follower's log
+/// went.
 async fn a_lost_log_is_noticed_after_the_address_of_its_follower_has_changed(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;

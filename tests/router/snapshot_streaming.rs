@@ -140,8 +140,8 @@ async fn a_snapshot_of_a_deposed_leader_is_refused(storage: Storage) {
     router.assert_same_state(&[2, 3], last).await;
 }
 
-/// A follower's answers are lost, so a leader that has purged its log sends it a snapshot that ends before the follower's
-/// log does. The follower keeps the entries after it.
+/// A follower's answers are lost, so a leader that has purged its log sends it a snapshot that ends before
+/// the follower's log does. The follower keeps the entries after it.
 async fn a_snapshot_that_ends_inside_the_log_keeps_the_later_entries(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;

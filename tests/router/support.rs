@@ -170,8 +170,8 @@ impl AspenRouter {
         );
     }
 
-    /// Gives a node a program that supports this cluster version. Others hear of it at once, and the node runs it from its
-    /// next start on.
+    /// Gives a node a program that supports this cluster version. Others hear of it at once, and the node
+    /// runs it from its next start on.
     pub fn set_program(&self, id: u64, supports: u32) {
         self.fabric.set_program(NodeId(id), ClusterVersion(supports));
     }

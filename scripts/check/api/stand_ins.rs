@@ -1,5 +1,6 @@
-//! Stands in for the server's crates and iroh while rustdoc reads src/legacy, because checking those takes minutes.
-//! rustdoc skips the bodies of functions, so it needs only the names that src/legacy imports, today and in each release.
+//! Stands in for the server's crates and iroh while rustdoc reads src/legacy, because checking those takes
+//! minutes. rustdoc skips the bodies of functions, so it needs only the names that src/legacy imports, today
+//! and in each release.
 
 pub struct SecretKey;
 

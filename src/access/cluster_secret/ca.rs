@@ -1,7 +1,8 @@
 //! The CA of `auto_tls`: its own certificate, and the certificates that it issues for members.
 //!
 //! # Invariants
-//! - The CA's certificate depends only on its key, byte for byte, because signatures are deterministic (RFC 6979).
+//! - The CA's certificate depends only on its key, byte for byte, because signatures are deterministic (RFC
+//!   6979).
 //! - A member's certificate is valid only for a server, so it never passes as a client certificate.
 
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
 
-/// From the year 2000 to the last second of 9999, which RFC 5280 reserves for certificates that do not expire.
+/// From the year 2000 to the last second of 9999, which RFC 5280 reserves for certificates that do not
+/// expire.
 const CA_VALIDITY_S: RangeInclusive<u64> = 946_684_800..=253_402_300_799;
 
 pub(super) struct Ca {
@@ -54,8 +56,8 @@ impl Ca {
         (certificate.expect("a member's fields are valid").into(), key.into())
     }
 
-    /// The fields of the CA's certificate, which must stay stable. Clients look up a CA by its subject, so the subject
-    /// has the key's fingerprint. One file can then hold the CAs of two secrets.
+    /// The fields of the CA's certificate, which must stay stable. Clients look up a CA by its subject, so
+    /// the subject has the key's fingerprint. One file can then hold the CAs of two secrets.
     fn params(&self) -> CertificateParams {
         let fingerprint = Sha256::digest(&self.public_key).to_vec();
         let name = format!("Aspen CA {}", HEXLOWER.encode(&fingerprint[..8]));

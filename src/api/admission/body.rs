@@ -1,12 +1,13 @@
 //! Reads a request's body, and reserves memory for it.
 //!
-//! A small body is read first, and only then waits for memory in the [input account](super::input), so a slow client cannot
-//! stall others. A large body waits for memory as soon as its length is known. Once it has the memory, it must keep arriving
-//! ([`stalls`]).
+//! A small body is read first, and only then waits for memory in the [input account](super::input), so a slow
+//! client cannot stall others. A large body waits for memory as soon as its length is known. Once it has the
+//! memory, it must keep arriving ([`stalls`]).
 //!
-//! Behind a proxy, an unread body that waits for memory can block the other bodies on its connection. Once that happens, the
-//! connection's large bodies are read before they get their memory. While such a body is read, it is charged to the [open
-//! account](super::open), the budget for open connections and calls. It is refused if it does not fit there.
+//! Behind a proxy, an unread body that waits for memory can block the other bodies on its connection. Once
+//! that happens, the connection's large bodies are read before they get their memory. While such a body is
+//! read, it is charged to the [open account](super::open), the budget for open connections and calls. It is
+//! refused if it does not fit there.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,12 +34,12 @@ use crate::auth::policy::Policy;
 use crate::error::ApiError;
 use crate::refusal::shortened;
 
-/// Maximum number of bytes that are read and discarded from the body of a refused request. Draining the body lets the client see
-/// the error response instead of a broken connection.
+/// Maximum number of bytes that are read and discarded from the body of a refused request. Draining the body
+/// lets the client see the error response instead of a broken connection.
 const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Maximum number of `{` and `,` characters in JSON that is parsed directly in the request's async task. Parsing that much takes
-/// about a millisecond. JSON with more is parsed on another thread.
+/// Maximum number of `{` and `,` characters in JSON that is parsed directly in the request's async task.
+/// Parsing that much takes about a millisecond. JSON with more is parsed on another thread.
 const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
 /// A parsed body with its reserved memory. Keep `held` for as long as any data from `value` is in use.
@@ -58,8 +59,8 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
 
     async fn from_request(mut request: Request, shared: &Arc<Shared>) -> Result<Self, ApiError> {
         check_content_type(request.headers())?;
-        // A restore is subject to the highest limits that can be configured, because the backup may come from a cluster with
-        // higher limits than this one.
+        // A restore is subject to the highest limits that can be configured, because the backup may come from
+        // a cluster with higher limits than this one.
         let limits =
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
         let sender =
@@ -72,8 +73,8 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         held.elements = elements::reserve(shared, &sender, elements).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
         let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
-        // Authorize the request again now that its body has arrived. Otherwise a sender could delay the last byte until its
-        // permissions were revoked, and still be served.
+        // Authorize the request again now that its body has arrived. Otherwise a sender could delay the last
+        // byte until its permissions were revoked, and still be served.
         let route = request.extensions().get::<MatchedPath>().expect("a handler has a route");
         let policy = Policy::of_route(request.method(), route.as_str());
         if policy != Policy::ADMISSION {
@@ -117,8 +118,8 @@ impl RawBody {
         Ok(body)
     }
 
-    /// Like [`Self::take`], but the caller supplies the body's length. `length` receives the bytes read so far, and returns the
-    /// number of bytes to reserve, or `None` if that is not known yet.
+    /// Like [`Self::take`], but the caller supplies the body's length. `length` receives the bytes read so
+    /// far, and returns the number of bytes to reserve, or `None` if that is not known yet.
     pub(crate) async fn take_framed(
         request: &mut Request,
         shared: &Shared,
@@ -132,8 +133,9 @@ impl RawBody {
         let body = std::mem::take(request.body_mut());
         match arrived {
             Some(Err(broken @ ApiError::BrokenBody { .. })) => Err(broken),
-            // Read and discard the rest of the body, so that the client receives the error response. With HTTP/2, resetting the
-            // stream is usually enough, but HAProxy would forward the reset instead of the error.
+            // Read and discard the rest of the body, so that the client receives the error response. With
+            // HTTP/2, resetting the stream is usually enough, but HAProxy would forward the reset instead of
+            // the error.
             Some(Err(refused))
                 if request.version() != Version::HTTP_2
                     || sender.connection.needs_read_ahead.is_cancelled()
@@ -184,8 +186,8 @@ async fn read(
                 Priority::Bulk,
                 read_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
             )?;
-            // The stall check is reached only if the read has to wait for more of the body. Box its future, so that it does not
-            // enlarge the future of every request.
+            // The stall check is reached only if the read has to wait for more of the body. Box its future,
+            // so that it does not enlarge the future of every request.
             Err(Box::pin(stalls::must_give_way(shared, sender, false)).await)
         };
         let has_more = tokio::select! {
@@ -269,8 +271,8 @@ pub(crate) async fn drain_refused(request: Request) {
     }
 }
 
-/// Discards the rest of a body, within limits on its size and time. A connection that is closed with unread bytes is
-/// reset, and the sender would never see the refusal.
+/// Discards the rest of a body, within limits on its size and time. A connection that is closed with unread
+/// bytes is reset, and the sender would never see the refusal.
 async fn drain(mut body: Body) {
     let mut left = HTTP_DRAIN_MAX_BYTES;
     let drained = async {

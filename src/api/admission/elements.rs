@@ -1,10 +1,13 @@
-//! Counts the list elements of an encoded request, such as the operations of a transaction, without decoding it.
+//! Counts the list elements of an encoded request, such as the operations of a transaction, without decoding
+//! it.
 //!
-//! An element takes as few as two bytes on the wire, but hundreds once it is decoded. So a request reserves memory for its
-//! elements before it is decoded. This is the second of the four admission stages at which a request may wait.
+//! An element takes as few as two bytes on the wire, but hundreds once it is decoded. So a request reserves
+//! memory for its elements before it is decoded. This is the second of the four admission stages at which a
+//! request may wait.
 //!
 //! # Invariants
-//! Counting allocates nothing. Even for malformed input, the count is at least the number of elements that the decoder builds.
+//! Counting allocates nothing. Even for malformed input, the count is at least the number of elements that
+//! the decoder builds.
 
 use std::sync::LazyLock;
 
@@ -21,8 +24,9 @@ use crate::auth::authenticate::Credentials;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of protobuf fields in a message that is decoded directly in the request's async task. Decoding that many takes
-/// about a millisecond. A flat transaction within etcd's default limits has fewer fields.
+/// Maximum number of protobuf fields in a message that is decoded directly in the request's async task.
+/// Decoding that many takes about a millisecond. A flat transaction within etcd's default limits has fewer
+/// fields.
 pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
 
 /// The deepest nesting of messages that is scanned. prost 0.14 refuses more than 100 levels.
@@ -37,18 +41,19 @@ pub(crate) fn describe(name: &str) -> MessageDescriptor {
     POOL.get_message_by_name(name).expect("all messages are described")
 }
 
-/// Returns `TooManyOps` if `count` exceeds the fixed maximum number of comparisons and operations in a transaction, nested ones
-/// included.
+/// Returns `TooManyOps` if `count` exceeds the fixed maximum number of comparisons and operations in a
+/// transaction, nested ones included.
 pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     let max_ops = limits::TXN_NESTED_OPS_CEILING_COUNT;
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
 }
 
-/// Reserves memory to decode `count` list elements, such as operations. Returns `None` if `count` is too small to need a reservation.
+/// Reserves memory to decode `count` list elements, such as operations. Returns `None` if `count` is too
+/// small to need a reservation.
 ///
-/// Refuses a count above `TXN_NESTED_OPS_CEILING_COUNT`. Also refuses a count that needs more memory than the node's headroom
-/// (its memory outside all budgets). A count that the configured limits allow in a transaction without nesting always passes the
-/// headroom check.
+/// Refuses a count above `TXN_NESTED_OPS_CEILING_COUNT`. Also refuses a count that needs more memory than the
+/// node's headroom (its memory outside all budgets). A count that the configured limits allow in a
+/// transaction without nesting always passes the headroom check.
 pub(crate) async fn reserve(
     shared: &Shared,
     sender: &Credentials,
@@ -58,8 +63,8 @@ pub(crate) async fn reserve(
         return Ok(None);
     }
     ensure_within_ceiling(count)?;
-    // A transaction has three lists: comparisons and two branches. Each may reach the configured limit on operations, even if
-    // decoding them takes more than the node's memory headroom.
+    // A transaction has three lists: comparisons and two branches. Each may reach the configured limit on
+    // operations, even if decoding them takes more than the node's memory headroom.
     let flat_max_count = 3 * shared.request_limits().txn_ops_max_count;
     let max_ops = flat_max_count.max(shared.api.memory.headroom_bytes / OPERATION_BYTES);
     if count > max_ops {
@@ -68,8 +73,8 @@ pub(crate) async fn reserve(
     sender.deadline().suspend_for(Box::pin(shared.replies.reserve_operations(sender.flow(), count))).await
 }
 
-/// Describes which fields of a protobuf message type are lists or nested messages. Row 0 holds these fields for the type itself.
-/// Each message type that can be nested in it has a further row.
+/// Describes which fields of a protobuf message type are lists or nested messages. Row 0 holds these fields
+/// for the type itself. Each message type that can be nested in it has a further row.
 pub(crate) struct Shape(Vec<Vec<Field>>);
 
 /// A field that is a list or a message.
@@ -100,12 +105,14 @@ impl Shape {
         Self(rows)
     }
 
-    /// Counts the list elements in an encoded message, including those of nested messages. This can take milliseconds.
+    /// Counts the list elements in an encoded message, including those of nested messages. This can take
+    /// milliseconds.
     pub(crate) fn count(&self, message: &[u8]) -> usize {
         self.count_within(message, usize::MAX).expect("each field has at least one byte")
     }
 
-    /// Like [`Self::count`], but returns `None` if the message and its nested ones have more than `max_fields` fields.
+    /// Like [`Self::count`], but returns `None` if the message and its nested ones have more than
+    /// `max_fields` fields.
     pub(crate) fn count_within(&self, message: &[u8], max_fields: usize) -> Option<usize> {
         let mut scan = Scan { shape: self, rest: message, elements: 0, fields: 0, max_fields };
         scan.message(0, 0, 0);
@@ -122,8 +129,9 @@ struct Scan<'s> {
 }
 
 impl Scan<'_> {
-    /// Scans the fields of one message, until only `end` bytes of the input are left. As in prost, a field that runs past the
-    /// end of its message is still read. Returns `None` if the input is malformed or exceeds a limit of the scan.
+    /// Scans the fields of one message, until only `end` bytes of the input are left. As in prost, a field
+    /// that runs past the end of its message is still read. Returns `None` if the input is malformed or
+    /// exceeds a limit of the scan.
     fn message(&mut self, row: usize, end: usize, depth: usize) -> Option<()> {
         let known = &self.shape.0[row];
         let mut open_groups = 0_usize;
@@ -153,8 +161,9 @@ impl Scan<'_> {
     }
 }
 
-/// Returns how many bytes of a protobuf field remain to be skipped. `rest` must start just after the field's key. A varint value
-/// or a length prefix is consumed from `rest`, and not counted. Returns `None` if that varint is malformed.
+/// Returns how many bytes of a protobuf field remain to be skipped. `rest` must start just after the field's
+/// key. A varint value or a length prefix is consumed from `rest`, and not counted. Returns `None` if that
+/// varint is malformed.
 pub(crate) fn content_length(wire_type: WireType, rest: &mut &[u8]) -> Option<usize> {
     match wire_type {
         WireType::Varint => decode_varint(rest).ok().map(|_| 0),
@@ -170,8 +179,8 @@ pub(crate) fn count_in_json(json: &[u8]) -> usize {
     if !json.contains(&b'[') {
         return 0;
     }
-    // `open` is a stack of bits: 1 for each open array, and 0 for each open object. 128 bits suffice, because the JSON parser
-    // refuses deeper nesting.
+    // `open` is a stack of bits: 1 for each open array, and 0 for each open object. 128 bits suffice, because
+    // the JSON parser refuses deeper nesting.
     let mut count = 0;
     let mut open = 0_u128;
     let mut is_in_string = false;

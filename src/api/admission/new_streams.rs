@@ -1,7 +1,7 @@
 //! Slows down the clients whose new stream or watch does not fit in the open account, and logs the shortage.
 //!
-//! etcd's Go client opens a refused watch stream again within 100 ms. It logs in again, and creates all watches of the
-//! stream again. So only a late refusal keeps such clients from using up the node's CPU time.
+//! etcd's Go client opens a refused watch stream again within 100 ms. It logs in again, and creates all
+//! watches of the stream again. So only a late refusal keeps such clients from using up the node's CPU time.
 //!
 //! # Invariants
 //! A call waits here only while it holds a charge.
@@ -18,14 +18,15 @@ use crate::error::ApiError;
 use crate::idling::may_idle;
 use crate::server::connection::Connection;
 
-/// How long a new stream is held before it is refused. It is short, because another member may have memory, and a lease
-/// may depend on the stream.
+/// How long a new stream is held before it is refused. It is short, because another member may have memory,
+/// and a lease may depend on the stream.
 pub(crate) const NEW_STREAM_WAIT_MS: u64 = 1_000;
 
 /// How long a new watch waits for memory before its stream is ended. It outlasts a burst of other calls.
 pub(crate) const NEW_WATCH_WAIT_MS: u64 = 5_000;
 
-/// Time between two attempts to charge a waiting stream or watch. Notifying the waiters instead would cost every call.
+/// Time between two attempts to charge a waiting stream or watch. Notifying the waiters instead would cost
+/// every call.
 const CHARGE_INTERVAL_MS: u64 = 100;
 
 /// The memory of a refusal that is held back: its HTTP/2 stream, its response and a timer.
@@ -68,8 +69,8 @@ impl Shared {
         self.open.charge(connection, Priority::Stream, bytes)
     }
 
-    /// Returns the wait before a call that got no memory at all is refused. Only the streams and lock waits of admitted
-    /// clients are held, and only if the memory for optional buffers covers them.
+    /// Returns the wait before a call that got no memory at all is refused. Only the streams and lock waits
+    /// of admitted clients are held, and only if the memory for optional buffers covers them.
     pub(crate) fn refusal_delay(
         &self,
         connection: &Connection,

@@ -1,12 +1,15 @@
-//! Counts and limits the memory of what clients keep open: connections, calls, watches, and the bytes that are buffered for them.
+//! Counts and limits the memory of what clients keep open: connections, calls, watches, and the bytes that
+//! are buffered for them.
 //!
-//! This memory budget is called the open account, and a reservation in it is a charge. A charge succeeds or fails at once,
-//! because a waiting call would take memory too. As the account fills, it refuses the lowest [`Priority`] first. Each connection
-//! also has a small private allowance, so a client with a few small calls is served however full the account is.
+//! This memory budget is called the open account, and a reservation in it is a charge. A charge succeeds or
+//! fails at once, because a waiting call would take memory too. As the account fills, it refuses the lowest
+//! [`Priority`] first. Each connection also has a small private allowance, so a client with a few small calls
+//! is served however full the account is.
 //!
 //! # Invariants
 //! - The sum of all charges stays within the account's capacity.
-//! - Connections and streams may stay idle for ever, so new ones are refused early enough to leave memory for writes.
+//! - Connections and streams may stay idle for ever, so new ones are refused early enough to leave memory for
+//!   writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,47 +21,54 @@ use tokio::time::Instant;
 use crate::error::ApiError;
 use crate::server::connection::Connection;
 
-/// The memory that is charged for each connection: its buffers, its task and `ALLOWANCE_BYTES`. An idle TLS connection uses
-/// about three quarters of this.
+/// The memory that is charged for each connection: its buffers, its task and `ALLOWANCE_BYTES`. An idle TLS
+/// connection uses about three quarters of this.
 pub(crate) const CONNECTION_BYTES: usize = 36 * 1024 + ALLOWANCE_BYTES;
 
-/// The private memory that each connection may use even while the shared budget is full. It is enough for two small calls, or a
-/// stream with a watch.
+/// The private memory that each connection may use even while the shared budget is full. It is enough for two
+/// small calls, or a stream with a watch.
 const ALLOWANCE_BYTES: usize = 16 * 1024;
 
-/// The memory that is charged for each call in addition to its headers: its future, its HTTP/2 stream, and a short body or reply.
+/// The memory that is charged for each call in addition to its headers: its future, its HTTP/2 stream, and a
+/// short body or reply.
 pub(crate) const CALL_BYTES: usize = 7 * 1024;
 
 /// The memory that a stream takes in addition to that of a call: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 6 * 1024;
 
-/// Each of the four highest priorities has a memory reserve that lower priorities cannot use. Each reserve is 1/N of the
-/// `OpenAccount`'s capacity, where N is this number, but at most `RESERVE_MAX_BYTES`.
+/// Each of the four highest priorities has a memory reserve that lower priorities cannot use. Each reserve is
+/// 1/N of the `OpenAccount`'s capacity, where N is this number, but at most `RESERVE_MAX_BYTES`.
 const RESERVE_DIVISOR: usize = 64;
 
-/// Maximum size of each priority's memory reserve, which lower priorities cannot use. It is enough for thousands of calls.
+/// Maximum size of each priority's memory reserve, which lower priorities cannot use. It is enough for
+/// thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Optional buffers, which only improve speed, get 1/N of the `OpenAccount`'s capacity, where N is this number.
+/// Optional buffers, which only improve speed, get 1/N of the `OpenAccount`'s capacity, where N is this
+/// number.
 const SPARE_DIVISOR: usize = 20;
 
-/// Sets the rate limit on refused calls: the node allows `capacity_bytes / BYTES_PER_REFUSAL` refusals per second. Refusals take
-/// memory too, because h2 keeps half a kilobyte for five seconds for each refused stream.
+/// Sets the rate limit on refused calls: the node allows `capacity_bytes / BYTES_PER_REFUSAL` refusals per
+/// second. Refusals take memory too, because h2 keeps half a kilobyte for five seconds for each refused
+/// stream.
 const BYTES_PER_REFUSAL: usize = 20 * 1024;
 
-/// The burst size of the rate limit on refused calls: the node may refuse at once as many calls as the rate allows in this time.
-/// After such a burst, each further refusal pauses reading from the call's connection, for up to about this long.
+/// The burst size of the rate limit on refused calls: the node may refuse at once as many calls as the rate
+/// allows in this time. After such a burst, each further refusal pauses reading from the call's connection,
+/// for up to about this long.
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
-/// The priority of a memory charge. The higher it is, the fuller the `OpenAccount` may be for the charge to succeed. The
-/// variants go from the lowest priority to the highest.
+/// The priority of a memory charge. The higher it is, the fuller the `OpenAccount` may be for the charge to
+/// succeed. The variants go from the lowest priority to the highest.
 ///
-/// `Stream` and `Connection` must also stay within a lower limit, `idle_limit_bytes`, so they can be refused before `Bulk`.
+/// `Stream` and `Connection` must also stay within a lower limit, `idle_limit_bytes`, so they can be refused
+/// before `Bulk`.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
     /// Calls on a connection that has had no authorized request yet, or that exceeds the connection limit.
     Unauthenticated,
-    /// Writes, and the buffered bytes of request bodies that are waiting. Both come in bursts and can be retried.
+    /// Writes, and the buffered bytes of request bodies that are waiting. Both come in bursts and can be
+    /// retried.
     Bulk,
     /// Streams, watches, and calls that wait for a lock.
     Stream,
@@ -69,20 +79,23 @@ pub(crate) enum Priority {
     Reply,
 }
 
-/// The memory budget for what clients keep open: connections, calls, watches and their buffers. Clones share the same budget.
+/// The memory budget for what clients keep open: connections, calls, watches and their buffers. Clones share
+/// the same budget.
 #[derive(Clone)]
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
     /// The part of `used_bytes` that has the priority `Bulk`.
     used_bulk_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
-    /// The state of the rate limit on refused calls. Each refusal moves this time further into the future. If it is then more
-    /// than `REFUSAL_BURST` ahead of now, reading from the refused call's connection is paused.
+    /// The state of the rate limit on refused calls. Each refusal moves this time further into the future. If
+    /// it is then more than `REFUSAL_BURST` ahead of now, reading from the refused call's connection is
+    /// paused.
     refusals_end: Arc<Mutex<Instant>>,
     capacity_bytes: usize,
 }
 
-/// Reserved memory, counted against the `OpenAccount` or against a connection's private allowance. Dropping it releases the bytes.
+/// Reserved memory, counted against the `OpenAccount` or against a connection's private allowance. Dropping
+/// it releases the bytes.
 pub(crate) struct Charge {
     used_bytes: Arc<AtomicUsize>,
     used_bulk_bytes: Option<Arc<AtomicUsize>>,
@@ -113,14 +126,14 @@ impl OpenAccount {
         Some(charge)
     }
 
-    /// Reserves `bytes` for an optional buffer, or returns `None` if they do not fit. Optional buffers have a separate part of
-    /// the budget, so they never cause a request to be refused.
+    /// Reserves `bytes` for an optional buffer, or returns `None` if they do not fit. Optional buffers have a
+    /// separate part of the budget, so they never cause a request to be refused.
     pub(crate) fn try_spare(&self, bytes: usize) -> Option<Charge> {
         Charge::within(&self.used_spare_bytes, bytes, self.capacity_bytes / SPARE_DIVISOR)
     }
 
-    /// Reserves `bytes` of this budget or, if it is too full for `priority`, of the connection's small private allowance. Fails
-    /// with `OpenFull` if neither has enough.
+    /// Reserves `bytes` of this budget or, if it is too full for `priority`, of the connection's small
+    /// private allowance. Fails with `OpenFull` if neither has enough.
     pub(crate) fn charge(
         &self,
         connection: &Connection,
@@ -142,8 +155,8 @@ impl OpenAccount {
             .or_else(|| Charge::within(&connection.used_allowance_bytes, bytes, ALLOWANCE_BYTES))
     }
 
-    /// Counts a refusal against the rate limit on refusals, and returns the `OpenFull` error. If the limit is exceeded, reading
-    /// from `connection` is paused, because refusals take memory too.
+    /// Counts a refusal against the rate limit on refusals, and returns the `OpenFull` error. If the limit is
+    /// exceeded, reading from `connection` is paused, because refusals take memory too.
     fn refuse(&self, connection: &Connection) -> ApiError {
         let per_second = u32::try_from(self.capacity_bytes / BYTES_PER_REFUSAL).unwrap_or(u32::MAX);
         let mut end = self.refusals_end.lock().unwrap_or_else(PoisonError::into_inner);
@@ -153,7 +166,8 @@ impl OpenAccount {
         ApiError::OpenFull { max_bytes: self.capacity_bytes }
     }
 
-    /// Reserves the memory for a call before its body is read: `CALL_BYTES` plus the size of its headers and URL.
+    /// Reserves the memory for a call before its body is read: `CALL_BYTES` plus the size of its headers and
+    /// URL.
     pub(crate) fn charge_call(&self, connection: &Connection, request: &Request) -> Result<Charge, ApiError> {
         let priority = match request.uri().path() {
             _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Unauthenticated,
@@ -167,8 +181,9 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// Returns the second limit that a charge of this priority must stay within, besides `limit_bytes`. Memory charged as
-    /// `Priority::Bulk`, mostly writes, does not count towards it, so that a flood of writes does not lock out new connections.
+    /// Returns the second limit that a charge of this priority must stay within, besides `limit_bytes`.
+    /// Memory charged as `Priority::Bulk`, mostly writes, does not count towards it, so that a flood of
+    /// writes does not lock out new connections.
     pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
         match priority {
             Priority::Stream => self.limit_bytes(Priority::Bulk) - 3 * self.reserve_bytes(),
@@ -191,8 +206,8 @@ impl OpenAccount {
 }
 
 impl Charge {
-    /// Adds `bytes` to the counter `used_bytes`, and returns a `Charge` that subtracts them when dropped. Returns `None` if the
-    /// counter would exceed `max_bytes`.
+    /// Adds `bytes` to the counter `used_bytes`, and returns a `Charge` that subtracts them when dropped.
+    /// Returns `None` if the counter would exceed `max_bytes`.
     pub(crate) fn within(used_bytes: &Arc<AtomicUsize>, bytes: usize, max_bytes: usize) -> Option<Self> {
         let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= max_bytes);
         used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;

@@ -1,14 +1,15 @@
-//! Limits the bytes of writes that this node has in flight. Further writes wait at the client port, and the wait does not count
-//! against their deadline.
+//! Limits the bytes of writes that this node has in flight. Further writes wait at the client port, and the
+//! wait does not count against their deadline.
 //!
-//! Every write in flight delays the next client's write: on the wire, in the log and on each disk. So a node admits writes only
-//! up to a byte limit, called the window. The window adapts to the latency of the node's writes (`sizing.rs`). Small and large
-//! writes have separate windows.
+//! Every write in flight delays the next client's write: on the wire, in the log and on each disk. So a node
+//! admits writes only up to a byte limit, called the window. The window adapts to the latency of the node's
+//! writes (`sizing.rs`). Small and large writes have separate windows.
 //!
 //! # Invariants
 //! - A write that is refused or cancelled while it waits has not been sent.
-//! - A write that is large or had to wait counts against the window until it ends, even if its caller has gone. Otherwise a
-//!   client with a short timeout could send faster than the cluster commits. This holds only while this node has a leader.
+//! - A write that is large or had to wait counts against the window until it ends, even if its caller has
+//!   gone. Otherwise a client with a short timeout could send faster than the cluster commits. This holds
+//!   only while this node has a leader.
 
 mod sizing;
 
@@ -31,7 +32,8 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
-/// Interval at which a waiting write checks whether this node has a leader. It is long because thousands of writes may be waiting.
+/// Interval at which a waiting write checks whether this node has a leader. It is long because thousands of
+/// writes may be waiting.
 const LEADER_CHECK_INTERVAL_MS: u64 = 500;
 
 /// A node's two limits on the bytes of writes in flight: one for small writes, and one for large ones.
@@ -48,7 +50,8 @@ struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        // The queue needs no limit on waiters, because the memory limit for request bodies already bounds their number.
+        // The queue needs no limit on waiters, because the memory limit for request bodies already bounds
+        // their number.
         let queue = FairQueue::new(WRITE_WINDOW_MIN_BYTES, usize::MAX);
         Self { queue, sizing: Mutex::new(Sizing::new(Instant::now())) }
     }
@@ -61,7 +64,8 @@ impl WriteWindows {
 }
 
 impl Window {
-    /// Runs an admitted write, measures its latency, and uses that to adjust the window (the limit on bytes in flight).
+    /// Runs an admitted write, measures its latency, and uses that to adjust the window (the limit on bytes
+    /// in flight).
     async fn measure<T, F>(&self, bytes: usize, write: impl FnOnce() -> F) -> Result<T, KvError>
     where
         F: Future<Output = Result<T, KvError>>,
@@ -69,8 +73,8 @@ impl Window {
         let began = Instant::now();
         let in_flight_bytes = self.queue.usage().amount;
         let written = write().await;
-        // Only a success or an unknown outcome is measured. Other errors may be raised before the write leaves this node, so
-        // their latency says nothing about the cluster.
+        // Only a success or an unknown outcome is measured. Other errors may be raised before the write
+        // leaves this node, so their latency says nothing about the cluster.
         if matches!(written, Ok(_) | Err(KvError::OutcomeUnknown { .. })) {
             self.adjust(|sizing| {
                 sizing.note(Sample { bytes, in_flight_bytes, began, took: began.elapsed() });
@@ -106,8 +110,8 @@ impl Window {
     }
 }
 
-/// Calls `write` with `request`, after waiting until the request fits within the limit on write bytes in flight. Waiting
-/// connections take turns. A read-only transaction without a session does not wait.
+/// Calls `write` with `request`, after waiting until the request fits within the limit on write bytes in
+/// flight. Waiting connections take turns. A read-only transaction without a session does not wait.
 pub(crate) async fn write_in_turn<T: Send + 'static, F>(
     shared: &Arc<Shared>,
     sender: &Credentials,
@@ -142,8 +146,8 @@ where
     written
 }
 
-/// Returns a `NoQuorum` error once this node has had no leader for `REQUEST_TIMEOUT_MS` without a break. A queued write thus
-/// waits as long for a leader as a write that is already in flight.
+/// Returns a `NoQuorum` error once this node has had no leader for `REQUEST_TIMEOUT_MS` without a break. A
+/// queued write thus waits as long for a leader as a write that is already in flight.
 async fn leader_lost(service: &Services) -> KvError {
     let mut waited_ms = 0;
     while waited_ms < limits::REQUEST_TIMEOUT_MS {
@@ -153,8 +157,9 @@ async fn leader_lost(service: &Services) -> KvError {
     KvError::NoQuorum { waited_ms, reason: "this node has no contact with a leader".to_owned() }
 }
 
-/// A guard for an admitted write. If the caller drops it while this node has a leader, the write's current attempt finishes in a
-/// background task. Until then, the write still counts against the limit on bytes in flight.
+/// A guard for an admitted write. If the caller drops it while this node has a leader, the write's current
+/// attempt finishes in a background task. Until then, the write still counts against the limit on bytes in
+/// flight.
 struct InFlight<'a, T: 'static> {
     shared: &'a Shared,
     service: &'a Services,

@@ -23,8 +23,8 @@ pub(crate) struct Audit {
 }
 
 impl Shared {
-    /// Returns an `Audit` that records operations under the name of `caller`. The caller must already be authorized as an
-    /// administrator.
+    /// Returns an `Audit` that records operations under the name of `caller`. The caller must already be
+    /// authorized as an administrator.
     pub(crate) fn audit(&self, caller: &Caller) -> Audit {
         let mut user = match (&caller.who, caller.credentials().connection.caller.user.get()) {
             (Who::Operator, _) => "node token".to_owned(),
@@ -54,12 +54,14 @@ impl Audit {
         service.audit.note_backup(&self.user, location).await
     }
 
-    /// Records in the audit log that the sender has read the backup catalog: the leases, users, roles and clients.
+    /// Records in the audit log that the sender has read the backup catalog: the leases, users, roles and
+    /// clients.
     pub(crate) fn note_catalog(self, service: &Services) {
         service.audit.note_catalog(&self.user);
     }
 
-    /// Runs `operation`, and records it in the audit log as `action` with `detail`. With the hiqlite backend, nothing is recorded.
+    /// Runs `operation`, and records it in the audit log as `action` with `detail`. With the hiqlite backend,
+    /// nothing is recorded.
     pub(crate) async fn run<T, E: Display>(
         self,
         action: &str,
@@ -73,7 +75,8 @@ impl Audit {
     }
 }
 
-/// The action and the detail that the audit log records for a change of users, roles or clients. They contain no secret.
+/// The action and the detail that the audit log records for a change of users, roles or clients. They contain
+/// no secret.
 pub(crate) fn describe(change: &Change) -> (&'static str, String) {
     match change {
         Change::Enable(_) => ("auth enable", String::new()),

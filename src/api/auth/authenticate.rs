@@ -1,5 +1,5 @@
-//! Identifies the sender of a request by its token. Without a token, the public key or TLS certificate of the connection
-//! identifies the sender.
+//! Identifies the sender of a request by its token. Without a token, the public key or TLS certificate of the
+//! connection identifies the sender.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,12 +20,12 @@ use aspen_access::looks_like_client_token;
 use aspen_store::memory::fair_queue::Flow;
 use aspen_store::mvcc::auth::AuthView;
 
-/// Headers that show that a proxy has forwarded a request. The Unix user at the other end of such a connection is the one who
-/// runs the proxy, and may not be the real sender.
+/// Headers that show that a proxy has forwarded a request. The Unix user at the other end of such a
+/// connection is the one who runs the proxy, and may not be the real sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// What identifies a request's sender: its token and its connection. Also holds the options that the request's headers set, such
-/// as requiring a leader.
+/// What identifies a request's sender: its token and its connection. Also holds the options that the
+/// request's headers set, such as requiring a leader.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Arc<SentToken>>,
@@ -35,16 +35,17 @@ pub(crate) struct Credentials {
     pub(crate) proxy: Option<&'static str>,
     /// Whether the client wants an error, instead of possibly stale data, if this node has no leader.
     pub(crate) needs_leader: bool,
-    /// The client's own timeout for the request. It is read from the headers only for methods that need no credentials, such as
-    /// logins.
+    /// The client's own timeout for the request. It is read from the headers only for methods that need no
+    /// credentials, such as logins.
     pub(crate) timeout: Option<Duration>,
 }
 
 /// The token of one request.
 struct SentToken {
     bytes: Box<[u8]>,
-    /// The login, once this member has accepted the token as a user's. Its expiry is not checked again. Streams and
-    /// lock waits verify their token whenever users change, and must not fail just because it has expired meanwhile.
+    /// The login, once this member has accepted the token as a user's. Its expiry is not checked again.
+    /// Streams and lock waits verify their token whenever users change, and must not fail just because it has
+    /// expired meanwhile.
     accepted: OnceLock<Login>,
 }
 
@@ -61,7 +62,8 @@ impl Credentials {
                 "token" => sent = headers.get(name),
                 "authorization" => sent = sent.or(headers.get(name)),
                 "hasleader" => has_leader = headers.get(name),
-                // Through the JSON gateway, gRPC metadata arrives in headers with the prefix `grpc-metadata-`.
+                // Through the JSON gateway, gRPC metadata arrives in headers with the prefix
+                // `grpc-metadata-`.
                 "grpc-metadata-hasleader" => has_leader = has_leader.or(headers.get(name)),
                 name if PROXY_HEADERS.contains(&name) => {
                     proxy = PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header));
@@ -100,11 +102,12 @@ impl Credentials {
     }
 }
 
-/// Extracts the token from a header's value. The token is the whole value, follows `Bearer`, or is the password of basic
-/// authentication.
+/// Extracts the token from a header's value. The token is the whole value, follows `Bearer`, or is the
+/// password of basic authentication.
 ///
-/// Basic authentication is accepted only if `path` is a monitoring route, because many monitoring tools can send nothing else.
-/// Other routes do not accept it: a browser that has once sent the password would add it to the requests of any web page.
+/// Basic authentication is accepted only if `path` is a monitoring route, because many monitoring tools can
+/// send nothing else. Other routes do not accept it: a browser that has once sent the password would add it
+/// to the requests of any web page.
 fn token_in(header: &[u8], path: &str) -> Box<[u8]> {
     let after = |scheme: &str| {
         let (start, rest) = header.split_at_checked(scheme.len())?;
@@ -122,10 +125,11 @@ fn token_in(header: &[u8], path: &str) -> Box<[u8]> {
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) who: Who,
-    /// The client whose `aspen connect` tunnel the request came through, if any. The request is limited to this client's
-    /// permissions, even if its token has more.
+    /// The client whose `aspen connect` tunnel the request came through, if any. The request is limited to
+    /// this client's permissions, even if its token has more.
     pub(crate) through: Option<Arc<Client>>,
-    /// The auth revision (the version of users, roles and clients) that this node had when it identified the sender.
+    /// The auth revision (the version of users, roles and clients) that this node had when it identified the
+    /// sender.
     pub(crate) auth_revision: u64,
     credentials: Credentials,
 }
@@ -143,8 +147,8 @@ pub(crate) enum Who {
 }
 
 impl Who {
-    /// Records the sender's name in the request's `trace`, in the same format as the audit log. Does nothing for an anonymous or
-    /// refused sender.
+    /// Records the sender's name in the request's `trace`, in the same format as the audit log. Does nothing
+    /// for an anonymous or refused sender.
     pub(crate) fn note_in(&self, trace: &Trace) {
         match self {
             Self::Operator => trace.note_user("node token", &[]),
@@ -176,9 +180,9 @@ impl Caller {
         self.user().is_some() || self.clients().next().is_some()
     }
 
-    /// Returns the client identities whose permissions limit this request. There are at most two: the client whose token the
-    /// request carries, and the client whose `aspen connect` tunnel it came through. Each of them must have permission for the
-    /// request.
+    /// Returns the client identities whose permissions limit this request. There are at most two: the client
+    /// whose token the request carries, and the client whose `aspen connect` tunnel it came through. Each of
+    /// them must have permission for the request.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
         own.into_iter().chain(&self.through)
@@ -236,9 +240,9 @@ impl Shared {
         }
     }
 
-    /// Returns a future that completes once the request's token is revoked, if it is a node token or a client token. For a
-    /// user's token, or without a token, the future never completes. Streams check users' tokens themselves, whenever users or
-    /// roles change.
+    /// Returns a future that completes once the request's token is revoked, if it is a node token or a client
+    /// token. For a user's token, or without a token, the future never completes. Streams check users' tokens
+    /// themselves, whenever users or roles change.
     pub(crate) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
         let access = self.api.access.clone();
         let mut conditions = self.conditions();

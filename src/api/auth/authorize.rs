@@ -1,8 +1,9 @@
 //! Enforces a route's [`Policy`] around its handler, for Aspen's own API and for etcd's.
 //!
-//! The leader may have acknowledged a revocation that this member has not applied yet. So a policy can require the member to ask
-//! the leader for the current permissions before it serves a user or a client. That wait is skipped for the node's own token,
-//! and for the machine's operators (root and the node's Unix user), because the cluster cannot revoke their access.
+//! The leader may have acknowledged a revocation that this member has not applied yet. So a policy can
+//! require the member to ask the leader for the current permissions before it serves a user or a client. That
+//! wait is skipped for the node's own token, and for the machine's operators (root and the node's Unix user),
+//! because the cluster cannot revoke their access.
 
 use std::time::Duration;
 
@@ -17,20 +18,22 @@ use crate::error::ApiError;
 use crate::server::connection::Channel;
 use crate::server::peer_uid::is_operator;
 
-/// Time that a diagnostic request waits for the leader to send the current permissions. The leader may have just failed, so the
-/// wait is short: `aspen status` gives a node only two seconds, in which the node must also collect the other members' reports.
+/// Time that a diagnostic request waits for the leader to send the current permissions. The leader may have
+/// just failed, so the wait is short: `aspen status` gives a node only two seconds, in which the node must
+/// also collect the other members' reports.
 const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
 
-/// Time that a repair request, such as a forced election, waits for the current permissions from the leader. After that, this
-/// node uses its own copy. The time is long enough for a paused or restarted member to find the leader. A request with a body is
-/// authorized twice, so twice this time must fit within a client's timeout for one attempt.
+/// Time that a repair request, such as a forced election, waits for the current permissions from the leader.
+/// After that, this node uses its own copy. The time is long enough for a paused or restarted member to find
+/// the leader. A request with a body is authorized twice, so twice this time must fit within a client's
+/// timeout for one attempt.
 const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 
 impl Shared {
-    /// Runs `handler` if `policy` allows the sender. For reads and diagnostic requests, authorizes the sender again before
-    /// returning the result.
+    /// Runs `handler` if `policy` allows the sender. For reads and diagnostic requests, authorizes the sender
+    /// again before returning the result.
     pub(crate) async fn run_authorized<F: Future>(
         &self,
         policy: Policy,
@@ -45,8 +48,9 @@ impl Shared {
         Ok(result)
     }
 
-    /// Identifies the sender of a request, and refuses it unless the policy allows it. For a login, a user or a client, the
-    /// current permissions are then fetched from the leader if `class` requires that, and the sender is checked again.
+    /// Identifies the sender of a request, and refuses it unless the policy allows it. For a login, a user or
+    /// a client, the current permissions are then fetched from the leader if `class` requires that, and the
+    /// sender is checked again.
     pub(crate) async fn authorize(
         &self,
         Policy(audience, class): Policy,
@@ -64,24 +68,24 @@ impl Shared {
         let Who::Nobody(reason) = &caller.who else { return Ok(()) };
         let needs_identity = match caller.credentials().connection.channel {
             Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
-            // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit the certificate's
-            // holder anyway, so that the holder can read the node's status.
+            // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit the
+            // certificate's holder anyway, so that the holder can read the node's status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
             Channel::Unix | Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
     }
 
-    /// Removes the cluster secret's checksum from each of `reports`, unless the sender is an administrator or operator. The
-    /// checksum would let any client test guesses of the secret.
+    /// Removes the cluster secret's checksum from each of `reports`, unless the sender is an administrator or
+    /// operator. The checksum would let any client test guesses of the secret.
     pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut NodeReport>) {
         let mut checks: Vec<&mut Option<u16>> = Vec::new();
         for report in reports {
             let declaration = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut());
             checks.extend(declaration.map(|it| &mut it.secret_check).filter(|check| check.is_some()));
         }
-        // The operator check looks up the Unix user of a local connection, which takes milliseconds. So skip it if there is
-        // nothing to remove.
+        // The operator check looks up the Unix user of a local connection, which takes milliseconds. So skip
+        // it if there is nothing to remove.
         if !checks.is_empty() && self.caller_among(Audience::Operators, sender).await.is_err() {
             for check in checks {
                 *check = None;
@@ -89,8 +93,8 @@ impl Shared {
         }
     }
 
-    /// Identifies the sender, and refuses it unless it belongs to `audience`. Uses this node's own copy of the permissions,
-    /// without asking the leader.
+    /// Identifies the sender, and refuses it unless it belongs to `audience`. Uses this node's own copy of
+    /// the permissions, without asking the leader.
     pub(crate) async fn caller_among(
         &self,
         audience: Audience,
@@ -134,8 +138,8 @@ impl Shared {
         }
     }
 
-    /// Refuses the request unless it comes from root or from the Unix user who runs the node. A request that a proxy has
-    /// forwarded is always refused.
+    /// Refuses the request unless it comes from root or from the Unix user who runs the node. A request that
+    /// a proxy has forwarded is always refused.
     async fn ensure_operator(&self, credentials: &Credentials) -> Result<(), ApiError> {
         if let Some(header) = credentials.proxy {
             let reason = format!("the header '{header}' shows that a proxy forwarded the request");
@@ -148,8 +152,8 @@ impl Shared {
     }
 }
 
-/// Asks the leader for the current users, roles and clients. `class` decides whether to ask, and how long to wait. If the leader
-/// does not answer, this fails only for `Class::Read` and `Class::Change`.
+/// Asks the leader for the current users, roles and clients. `class` decides whether to ask, and how long to
+/// wait. If the leader does not answer, this fails only for `Class::Read` and `Class::Change`.
 async fn refresh_permissions(service: &Services, class: Class) -> Result<(), KvError> {
     let refresh = service.leader_reads.refresh();
     let wait_ms = match class {
@@ -158,7 +162,8 @@ async fn refresh_permissions(service: &Services, class: Class) -> Result<(), KvE
         Class::Repair => REPAIR_LEADER_WAIT_MS,
         Class::Read | Class::Change => {
             return match refresh.await {
-                // The node has no cluster yet, so there is nothing to refresh: it knows only the clients in its own settings.
+                // The node has no cluster yet, so there is nothing to refresh: it knows only the clients in
+                // its own settings.
                 Ok(_) | Err(KvError::NotInitialized) => Ok(()),
                 Err(error) => Err(error),
             };

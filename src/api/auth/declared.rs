@@ -1,12 +1,12 @@
-//! Creates and updates the users and roles that this node's settings declare (ADR 0058). Every member does this for its own
-//! settings, in repeated rounds. The module `plan` decides which changes a round makes.
+//! Creates and updates the users and roles that this node's settings declare (ADR 0058). Every member does
+//! this for its own settings, in repeated rounds. The module `plan` decides which changes a round makes.
 //!
 //! # Invariants
 //!
-//! - A password leaves the node only as its salted hash in the Raft log. The node's reports say only whether the password
-//!   matches the stored hash.
-//! - A change is applied only if the auth revision (the version of users and roles) is still the one for which it was planned.
-//!   The change and its audit record are one log entry.
+//! - A password leaves the node only as its salted hash in the Raft log. The node's reports say only whether
+//!   the password matches the stored hash.
+//! - A change is applied only if the auth revision (the version of users and roles) is still the one for
+//!   which it was planned. The change and its audit record are one log entry.
 //! - While the settings, the users and the members' reports stay the same, nothing is written or hashed.
 
 mod findings;
@@ -40,26 +40,29 @@ use self::plan::Stored;
 use crate::ApiState;
 use crate::refusal::Refusal;
 
-/// Pause between two checks whether the settings, or the cluster's users and roles, have changed. A check reads only memory.
+/// Pause between two checks whether the settings, or the cluster's users and roles, have changed. A check
+/// reads only memory.
 const CHECK_INTERVAL_MS: u64 = 200;
 
-/// Pause between two polls of the other members' reports about their declared users. It applies while this node's settings and
-/// the cluster's users are unchanged. Also the pause after a failed attempt to update the users.
+/// Pause between two polls of the other members' reports about their declared users. It applies while this
+/// node's settings and the cluster's users are unchanged. Also the pause after a failed attempt to update the
+/// users.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
-/// Maximum number of changes to users and roles that one reconciliation round writes. It keeps rounds short, because reloaded
-/// settings take effect only in the next round.
+/// Maximum number of changes to users and roles that one reconciliation round writes. It keeps rounds short,
+/// because reloaded settings take effect only in the next round.
 const ROUND_CHANGES_MAX_COUNT: usize = 256;
 
-/// Maximum time to delay hashing declared passwords while the cluster version is still 1, as it briefly is in a new cluster.
-/// Version 1 would hash them with Argon2, which etcd cannot verify if the data is later exported to etcd.
+/// Maximum time to delay hashing declared passwords while the cluster version is still 1, as it briefly is in
+/// a new cluster. Version 1 would hash them with Argon2, which etcd cannot verify if the data is later
+/// exported to etcd.
 const FIRST_VERSION_WAIT_MS: u64 = 10_000;
 
 const SOURCE: &str = "declared_users";
 const FAILURE: &str = "users_not_ensured";
 
-/// Returns a future that keeps creating and updating the cluster's users and roles, so that they include those in this node's
-/// settings. It never completes.
+/// Returns a future that keeps creating and updating the cluster's users and roles, so that they include
+/// those in this node's settings. It never completes.
 pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let own = api.cluster.status().node_id;
@@ -83,7 +86,8 @@ impl Rounds {
     async fn run(mut self) {
         let replica = self.services.replica.clone();
         let poll_interval = Duration::from_millis(POLL_INTERVAL_MS);
-        // The settings and the auth revision that the last round saw, if that round found nothing to do. Otherwise `None`.
+        // The settings and the auth revision that the last round saw, if that round found nothing to do.
+        // Otherwise `None`.
         let mut settled: Option<(Arc<Declared>, u64)> = None;
         let mut polled_at = Instant::now();
         loop {
@@ -99,7 +103,8 @@ impl Rounds {
             if is_settled && polled_at.elapsed() < poll_interval || !replica.has_leader() {
                 continue;
             }
-            // After the settings or the users have changed, the plan needs fresh reports from the other members.
+            // After the settings or the users have changed, the plan needs fresh reports from the other
+            // members.
             let max_age = Duration::from_millis(if is_settled { CHECK_INTERVAL_MS } else { 0 });
             let has_news = self.members.note(self.own, replica.reports.views(max_age).await).await;
             polled_at = Instant::now();
@@ -143,8 +148,8 @@ impl Rounds {
         self.members.forget().await;
     }
 
-    /// Runs one reconciliation round: compares the declared users and roles with the stored ones, and writes a limited batch of
-    /// the needed changes. Returns true if there was nothing to change, hash or verify.
+    /// Runs one reconciliation round: compares the declared users and roles with the stored ones, and writes
+    /// a limited batch of the needed changes. Returns true if there was nothing to change, hash or verify.
     async fn round(&mut self, declared: &Arc<Declared>) -> Result<bool, Refusal> {
         let replica = self.services.replica.clone();
         Box::pin(self.services.state.catch_up()).await?;
@@ -182,7 +187,8 @@ impl Rounds {
         for (revision, change) in (stored.revision..).zip(changes.take(ROUND_CHANGES_MAX_COUNT)) {
             self.write(revision, change).await?;
         }
-        // Hash only after the writes. Hashing is slow, and the planned changes could become outdated meanwhile.
+        // Hash only after the writes. Hashing is slow, and the planned changes could become outdated
+        // meanwhile.
         let version = replica.reader().cluster_version()?;
         let waited = self.first_round_at.get_or_insert_with(Instant::now).elapsed();
         if version > ClusterVersion::FIRST || waited > Duration::from_millis(FIRST_VERSION_WAIT_MS) {
@@ -197,8 +203,8 @@ impl Rounds {
         let record = self.services.replica.audit_record("settings", action, &detail).done();
         let request = Request {
             auth_revision: Some(auth_revision),
-            // This flag makes members refuse the change unless the auth revision is still `auth_revision`, even while
-            // authentication is off.
+            // This flag makes members refuse the change unless the auth revision is still `auth_revision`,
+            // even while authentication is off.
             is_of_client: true,
             audit: Some(Box::new(record.clone())),
             ..Request::new(Op::Auth(AuthChange::new(change)))
@@ -209,8 +215,8 @@ impl Rounds {
     }
 }
 
-/// Whether `refusal` is a temporary state that `aspen doctor` need not report: the node is joining, catching up, without a
-/// leader, or stopping.
+/// Whether `refusal` is a temporary state that `aspen doctor` need not report: the node is joining, catching
+/// up, without a leader, or stopping.
 fn awaits_cluster(refusal: &Refusal) -> bool {
     matches!(
         refusal,
@@ -227,8 +233,8 @@ fn awaits_cluster(refusal: &Refusal) -> bool {
 
 /// Reads the stored state of the users and roles that `declared` names. This function blocks.
 fn read(reader: &StateReader, declared: &Declared) -> Result<Stored, StateError> {
-    // Read the auth revision before the users and roles. If they change in between, the plan carries the older revision, so its
-    // changes are safely refused as outdated.
+    // Read the auth revision before the users and roles. If they change in between, the plan carries the
+    // older revision, so its changes are safely refused as outdated.
     let mark = reader.auth_mark();
     let view = reader.auth();
     let mut stored = Stored { revision: mark.revision, is_enabled: mark.is_enabled, ..Stored::default() };

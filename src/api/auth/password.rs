@@ -1,8 +1,8 @@
 //! Hashes and verifies passwords.
 //!
-//! A new password is hashed with bcrypt if possible. etcd verifies only bcrypt, so the password then also works in an etcd that
-//! is restored from this cluster. Argon2 is used for passwords that bcrypt would truncate, and in clusters with a member that
-//! can verify only Argon2.
+//! A new password is hashed with bcrypt if possible. etcd verifies only bcrypt, so the password then also
+//! works in an etcd that is restored from this cluster. Argon2 is used for passwords that bcrypt would
+//! truncate, and in clusters with a member that can verify only Argon2.
 
 use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
-/// Maximum number of passwords that are hashed concurrently. Each hash occupies a core for a moment, and takes 19 MiB with
-/// Argon2. Unauthenticated clients can cause this work by trying to log in.
+/// Maximum number of passwords that are hashed concurrently. Each hash occupies a core for a moment, and
+/// takes 19 MiB with Argon2. Unauthenticated clients can cause this work by trying to log in.
 pub(super) const HASHINGS_MAX_COUNT: usize = 2;
 
 static HASHINGS: Semaphore = Semaphore::const_new(HASHINGS_MAX_COUNT);
@@ -22,8 +22,8 @@ static HASHINGS: Semaphore = Semaphore::const_new(HASHINGS_MAX_COUNT);
 /// The work factor of new bcrypt hashes, which is etcd's default.
 const BCRYPT_COST: u32 = 10;
 
-/// Highest bcrypt cost of a stored hash that this node verifies. Verifying at this cost takes several seconds, during which
-/// other logins wait, and each higher cost doubles the time.
+/// Highest bcrypt cost of a stored hash that this node verifies. Verifying at this cost takes several
+/// seconds, during which other logins wait, and each higher cost doubles the time.
 const BCRYPT_MAX_COST: u32 = 16;
 
 /// bcrypt ignores input beyond this length, which includes the password's terminating zero.
@@ -32,8 +32,8 @@ const BCRYPT_INPUT_MAX_BYTES: usize = 72;
 /// Length of a password salt. bcrypt requires 16 bytes, and Argon2 recommends the same.
 pub(super) const SALT_BYTES: usize = 16;
 
-/// Hashes a new password with a random salt. Uses bcrypt if the cluster `version` and the password's length allow it, and Argon2
-/// otherwise.
+/// Hashes a new password with a random salt. Uses bcrypt if the cluster `version` and the password's length
+/// allow it, and Argon2 otherwise.
 pub(crate) async fn hash(password: String, version: ClusterVersion) -> Result<String, Status> {
     hash_with_salt(password, rand::random(), version).await
 }
@@ -56,13 +56,15 @@ pub(super) fn salt_of(hash: &[u8]) -> Option<[u8; SALT_BYTES]> {
     }
 }
 
-/// Hashes a password with bcrypt, so that etcd can verify it. As in etcd, only the first 72 bytes of the password count.
+/// Hashes a password with bcrypt, so that etcd can verify it. As in etcd, only the first 72 bytes of the
+/// password count.
 pub(crate) async fn hash_for_etcd(password: String) -> Result<String, Status> {
     let hashed = off_thread(move || bcrypt::hash(password, BCRYPT_COST)).await?;
     hashed.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Whether `password` matches `hash`. For a user who has no password or does not exist, pass an empty `hash`, which never matches.
+/// Whether `password` matches `hash`. For a user who has no password or does not exist, pass an empty `hash`,
+/// which never matches.
 pub(crate) async fn verify(password: String, hash: Bytes, version: ClusterVersion) -> Result<bool, Status> {
     off_thread(move || verify_now(&password, &hash, version)).await
 }
@@ -122,8 +124,8 @@ pub(super) fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -
     } else if let Ok(hash) = PasswordHash::new(hash) {
         return Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
     }
-    // There is no usable hash, for example because the user does not exist. Hash the password anyway: that takes as long as
-    // verifying, so the response time does not reveal which users exist.
+    // There is no usable hash, for example because the user does not exist. Hash the password anyway: that
+    // takes as long as verifying, so the response time does not reveal which users exist.
     hash_now(password, rand::random(), version).ok();
     false
 }

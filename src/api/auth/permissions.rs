@@ -1,11 +1,11 @@
 //! Decides which keys the sender of a request may read and write.
 //!
 //! # Invariants
-//! - Permissions are checked at one auth revision (the revision of users and roles). A write is refused if the auth revision has
-//!   changed by the time it is applied. A read is checked again once it is done, because this node may have lagged behind a
-//!   change of permissions when the read began.
-//! - A client (an identity that is admitted by its own key or token, unlike an etcd user) has its own permissions, whether
-//!   authentication is on or off.
+//! - Permissions are checked at one auth revision (the revision of users and roles). A write is refused if
+//!   the auth revision has changed by the time it is applied. A read is checked again once it is done,
+//!   because this node may have lagged behind a change of permissions when the read began.
+//! - A client (an identity that is admitted by its own key or token, unlike an etcd user) has its own
+//!   permissions, whether authentication is on or off.
 
 use std::collections::BTreeSet;
 
@@ -28,18 +28,19 @@ use crate::refusal::{Denied, Refusal};
 /// Maximum number of bytes of a key that a permission error quotes.
 const QUOTED_KEY_MAX_BYTES: usize = 200;
 
-/// Maximum number of attempts to check a caller's access to a lease's keys. The check is repeated if the caller's permissions
-/// change while it runs.
+/// Maximum number of attempts to check a caller's access to a lease's keys. The check is repeated if the
+/// caller's permissions change while it runs.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
-/// Number of leases whose permissions are checked concurrently when leases are listed. The caller must be allowed to read each
-/// lease's keys. The reads of one batch share one switch to another thread, and are too few to delay other reads much.
+/// Number of leases whose permissions are checked concurrently when leases are listed. The caller must be
+/// allowed to read each lease's keys. The reads of one batch share one switch to another thread, and are too
+/// few to delay other reads much.
 const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
-    /// Adds to a write the auth revision (the version of users and roles) at which the caller was identified. The write is then
-    /// refused if permissions change before it is applied. A write with the node's token gets no revision, unless it came
-    /// through a client's tunnel.
+    /// Adds to a write the auth revision (the version of users and roles) at which the caller was identified.
+    /// The write is then refused if permissions change before it is applied. A write with the node's token
+    /// gets no revision, unless it came through a client's tunnel.
     pub(crate) fn stamp(&self, request: Request) -> Request {
         let is_of_client = self.clients().next().is_some();
         let auth_revision =
@@ -47,8 +48,8 @@ impl Caller {
         Request { auth_revision, is_of_client, ..request }
     }
 
-    /// Refuses a caller who is `Who::Nobody`, for example because of a missing or invalid token. All other callers pass, not
-    /// only users.
+    /// Refuses a caller who is `Who::Nobody`, for example because of a missing or invalid token. All other
+    /// callers pass, not only users.
     pub(super) fn ensure_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::Nobody(reason) => Err(reason.clone().into()),
@@ -56,8 +57,8 @@ impl Caller {
         }
     }
 
-    /// Refuses a user who lacks the role root, and a caller who is `Who::Nobody`. Unlike `ensure_root`, it does not check the
-    /// permissions of client identities (`Caller::clients`).
+    /// Refuses a user who lacks the role root, and a caller who is `Who::Nobody`. Unlike `ensure_root`, it
+    /// does not check the permissions of client identities (`Caller::clients`).
     fn ensure_root_if_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::User(user) if !AuthView::is_root(user) => {
@@ -92,8 +93,8 @@ fn describe_attempt(range: &KeyRange, access: Access) -> String {
 }
 
 impl Shared {
-    /// Fails with `AuthError::Outdated` if users, roles or clients have changed since `caller` was identified. Always succeeds
-    /// if authentication is off and the request involves no client identity.
+    /// Fails with `AuthError::Outdated` if users, roles or clients have changed since `caller` was
+    /// identified. Always succeeds if authentication is off and the request involves no client identity.
     pub(crate) fn ensure_current(&self, caller: &Caller) -> Result<(), Refusal> {
         let Some(service) = &self.api.service else { return Ok(()) };
         let mark = service.replica.reader().auth_mark();
@@ -102,14 +103,14 @@ impl Shared {
         if is_current { Ok(()) } else { Err(AuthError::Outdated.into()) }
     }
 
-    /// Checks after a read that the caller may still read `range`. The permissions are looked up again only if users, roles or
-    /// clients have changed.
+    /// Checks after a read that the caller may still read `range`. The permissions are looked up again only
+    /// if users, roles or clients have changed.
     pub(crate) fn ensure_may_still_read(&self, caller: &mut Caller, range: &KeyRange) -> Result<(), Refusal> {
         self.ensure_still(caller, |caller| self.ensure_may_read(caller, range))
     }
 
-    /// If users, roles or clients have changed since `caller` was identified, identifies it again, runs `check` on the result,
-    /// and updates `caller`. Otherwise does nothing.
+    /// If users, roles or clients have changed since `caller` was identified, identifies it again, runs
+    /// `check` on the result, and updates `caller`. Otherwise does nothing.
     pub(crate) fn ensure_still(
         &self,
         caller: &mut Caller,
@@ -127,14 +128,15 @@ impl Shared {
         self.ensure_may(caller, range, Access::Read)
     }
 
-    /// Checks that the caller may make a request that concerns all keys, such as a compaction. A user needs the role root, as in
-    /// etcd, and a client needs `access` to all keys.
+    /// Checks that the caller may make a request that concerns all keys, such as a compaction. A user needs
+    /// the role root, as in etcd, and a client needs `access` to all keys.
     pub(super) fn ensure_all_keys(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
         caller.ensure_root_if_user()?;
         self.ensure_may(caller, &KeyRange::all(), access)
     }
 
-    /// Refuses a client that has no write permission on any key, because such a client must not grant, renew or revoke leases.
+    /// Refuses a client that has no write permission on any key, because such a client must not grant, renew
+    /// or revoke leases.
     pub(crate) fn ensure_writer(&self, caller: &Caller) -> Result<(), Refusal> {
         self.ensure_clients(caller, Access::Write, |granted| !granted.is_empty())
     }
@@ -174,8 +176,8 @@ impl Shared {
         if allowed? { Ok(()) } else { Err(denied_user(user, describe_attempt(range, access))) }
     }
 
-    /// Like `ensure_may`, for keys that are attached to a lease. The error does not quote the key, because the caller did not
-    /// name it and must not learn it.
+    /// Like `ensure_may`, for keys that are attached to a lease. The error does not quote the key, because
+    /// the caller did not name it and must not learn it.
     pub(crate) fn ensure_may_for_lease(
         &self,
         caller: &Caller,
@@ -190,8 +192,9 @@ impl Shared {
         })
     }
 
-    /// Refuses to replay a stored `reply` if it contains a key that the caller may not read. A session stores replies to answer
-    /// retried writes. Sessions have no owner, so the reply may belong to another client's request.
+    /// Refuses to replay a stored `reply` if it contains a key that the caller may not read. A session stores
+    /// replies to answer retried writes. Sessions have no owner, so the reply may belong to another client's
+    /// request.
     pub(crate) fn ensure_may_replay(&self, caller: &Caller, reply: &Reply) -> Result<(), Refusal> {
         let mut keys: Vec<&KeyValue> = Vec::new();
         match &reply.outcome {
@@ -225,8 +228,8 @@ impl Shared {
             Some(Op::LeaseGrant(_)) => self.ensure_writer(caller)?,
             Some(Op::LeaseRevoke(revoke)) => {
                 self.ensure_writer(caller)?;
-                // Revoking a lease deletes its keys. Catch up with the leader first, so that the permission check sees all of
-                // those keys.
+                // Revoking a lease deletes its keys. Catch up with the leader first, so that the permission
+                // check sees all of those keys.
                 Box::pin(self.service()?.state.catch_up()).await?;
                 leases.insert(revoke.id);
             }
@@ -238,8 +241,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Checks that the caller may write every key that is attached to `lease`. The lease's keys are read from this node's state,
-    /// which may lag behind the leader.
+    /// Checks that the caller may write every key that is attached to `lease`. The lease's keys are read from
+    /// this node's state, which may lag behind the leader.
     pub(crate) async fn ensure_may_use_lease(&self, caller: &Caller, lease: i64) -> Result<(), Refusal> {
         self.ensure_lease(caller, lease, Access::Write).await
     }
@@ -266,8 +269,8 @@ impl Shared {
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
-            // `sample_keys` returns only enough keys to decide whether the ranges in `granted` cover the lease. So repeat the
-            // check if the caller's ranges have changed meanwhile.
+            // `sample_keys` returns only enough keys to decide whether the ranges in `granted` cover the
+            // lease. So repeat the check if the caller's ranges have changed meanwhile.
             if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
                 return Ok(());
             }
@@ -275,8 +278,8 @@ impl Shared {
         Err(AuthError::Outdated.into())
     }
 
-    /// Returns the key ranges for which `access` is granted to the caller's user or to any of the caller's client identities.
-    /// Empty if the caller has neither.
+    /// Returns the key ranges for which `access` is granted to the caller's user or to any of the caller's
+    /// client identities. Empty if the caller has neither.
     pub(crate) fn granted_ranges(&self, caller: &Caller, access: Access) -> Result<Vec<KeyRange>, Refusal> {
         if !caller.is_user_or_client() {
             return Ok(Vec::new());
@@ -297,8 +300,8 @@ impl Shared {
         if reads { self.ensure_may_read(caller, range) } else { Ok(()) }
     }
 
-    /// Checks that the caller may write the put's key, and also read it if `prev_kv` is set. Adds the put's lease to `leases`,
-    /// whose keys are checked later.
+    /// Checks that the caller may write the put's key, and also read it if `prev_kv` is set. Adds the put's
+    /// lease to `leases`, whose keys are checked later.
     fn ensure_may_put(
         &self,
         caller: &Caller,
@@ -328,7 +331,8 @@ impl Shared {
     }
 }
 
-/// Appends to `keys` every key-value pair in a transaction's response, including previous values and those of nested transactions.
+/// Appends to `keys` every key-value pair in a transaction's response, including previous values and those of
+/// nested transactions.
 fn add_keys_of<'a>(txn: &'a TxnResponse, keys: &mut Vec<&'a KeyValue>) {
     for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
         match response {

@@ -1,9 +1,11 @@
-//! Decides when a login expires. It is valid on every member for a day, and after that on each member that has accepted
-//! it within the last day. Many of etcd's clients log in only once, because etcd keeps a login that is in use.
+//! Decides when a login expires. It is valid on every member for a day, and after that on each member that
+//! has accepted it within the last day. Many of etcd's clients log in only once, because etcd keeps a login
+//! that is in use.
 //!
 //! # Invariants
 //!
-//! - The table only postpones the expiry of verified tokens. It never makes a token valid after a new password.
+//! - The table only postpones the expiry of verified tokens. It never makes a token valid after a new
+//!   password.
 //! - A refused use extends nothing.
 //! - The table is in memory, and holds at most `USED_LOGINS_MAX_COUNT` logins.
 
@@ -16,11 +18,12 @@ use super::user_token::Login;
 /// How long a token stays valid after it was issued, or after this member last accepted it.
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The most logins whose last use is remembered. They take under 2 MiB. The least recently used one is forgotten first.
+/// The most logins whose last use is remembered. They take under 2 MiB. The least recently used one is
+/// forgotten first.
 const USED_LOGINS_MAX_COUNT: usize = 16_384;
 
-/// A use this soon after the login is not remembered, because it would hardly extend the login. Scripts that log in for
-/// each command therefore push no other login out of the table.
+/// A use this soon after the login is not remembered, because it would hardly extend the login. Scripts that
+/// log in for each command therefore push no other login out of the table.
 const FRESH_LOGIN_MS: u64 = 10_000;
 
 /// The cluster's time at which this member last accepted each login.
@@ -39,8 +42,8 @@ impl UsedLogins {
         if now_ms.abs_diff(login.issued_at_ms) < FRESH_LOGIN_MS {
             return true;
         }
-        // A time far in the future does not count either. Otherwise a token from a clock that is far ahead would stay
-        // valid until that date.
+        // A time far in the future does not count either. Otherwise a token from a clock that is far ahead
+        // would stay valid until that date.
         let is_recent = |at_ms: &u64| now_ms.abs_diff(*at_ms) < TOKEN_TTL_MS;
         let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_recent(&login.issued_at_ms) && !used.peek(&login.id).is_some_and(is_recent) {

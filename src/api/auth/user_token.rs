@@ -1,13 +1,13 @@
 //! Issues and checks the tokens that users get when they log in.
 //!
-//! A token has three parts in hexadecimal, separated by dots: the time of the login, the user's name, and a MAC of both. All
-//! members share the MAC's key, so any member can check a token. A token ends when its user is deleted or gets a new
-//! password. [`super::used_logins`] decides when it expires.
+//! A token has three parts in hexadecimal, separated by dots: the time of the login, the user's name, and a
+//! MAC of both. All members share the MAC's key, so any member can check a token. A token ends when its user
+//! is deleted or gets a new password. [`super::used_logins`] decides when it expires.
 //!
 //! # Invariants
-//! Every data directory contains the key, so the key alone must not be enough to forge a token. The MAC therefore also covers
-//! the salted hash of the user's password, and a user without a password has no token. Changing the passwords makes a stolen key
-//! useless.
+//! Every data directory contains the key, so the key alone must not be enough to forge a token. The MAC
+//! therefore also covers the salted hash of the user's password, and a user without a password has no token.
+//! Changing the passwords makes a stolen key useless.
 
 use aspen_model::messages::authpb::User;
 use aspen_store::mvcc::auth::AuthView;
@@ -22,7 +22,8 @@ pub(super) struct Login {
     pub(super) issued_at_ms: u64,
 }
 
-/// Creates a token for a user. `issued_at_ms` is the cluster's time and not this node's, because any member may check the token.
+/// Creates a token for a user. `issued_at_ms` is the cluster's time and not this node's, because any member
+/// may check the token.
 pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
     let mac = mac_of(key, issued_at_ms, user);
     let parts = [&issued_at_ms.to_be_bytes()[..], &user.name, mac.as_bytes()];

@@ -1,11 +1,12 @@
-//! Checks the passwords of logins, and remembers the right ones so that a repeated login needs no slow hash. etcd's Go
-//! client logs in again for each stream that it opens.
+//! Checks the passwords of logins, and remembers the right ones so that a repeated login needs no slow hash.
+//! etcd's Go client logs in again for each stream that it opens.
 //!
 //! # Invariants
-//! - The table holds a MAC of the password and its stored hash, so an entry matches nothing once that hash has changed.
-//!   The MAC's key is random, and exists only in memory.
-//! - A guess costs a complete slow hash. A caller can tell from the missing quick answer that its guess was wrong, so
-//!   the lookup waits for the same permits as the hash, and the hash keeps them even if the caller hangs up.
+//! - The table holds a MAC of the password and its stored hash, so an entry matches nothing once that hash
+//!   has changed. The MAC's key is random, and exists only in memory.
+//! - A guess costs a complete slow hash. A caller can tell from the missing quick answer that its guess was
+//!   wrong, so the lookup waits for the same permits as the hash, and the hash keeps them even if the caller
+//!   hangs up.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,8 +49,8 @@ impl Default for VerifiedPasswords {
 }
 
 impl VerifiedPasswords {
-    /// Whether `password` is the password of `user`, which is `None` if no such user exists. `turn` is the login's
-    /// permit from the login queue.
+    /// Whether `password` is the password of `user`, which is `None` if no such user exists. `turn` is the
+    /// login's permit from the login queue.
     pub(crate) async fn verify(
         &self,
         turn: Permit,
@@ -61,7 +62,8 @@ impl VerifiedPasswords {
             user.map(|user| (user.name.clone(), user.password.clone())).unwrap_or_default();
         let mac = self.mac_of(&stored, &password);
         let hashing = HashingPermit::acquire().await;
-        // Nothing may be awaited between this lookup and the start of the hash, or a caller could cancel the hash.
+        // Nothing may be awaited between this lookup and the start of the hash, or a caller could cancel the
+        // hash.
         if self.contains(&name, mac, Instant::now()) {
             return Ok(true);
         }

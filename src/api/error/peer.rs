@@ -2,10 +2,12 @@
 
 use aspen_model::NodeId;
 
-/// Why a peer could not be added or removed. A peer is another node that may connect to this one, and need not be a cluster member.
+/// Why a peer could not be added or removed. A peer is another node that may connect to this one, and need
+/// not be a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// The ticket (a string with another node's ID and addresses) is malformed, or that node cannot be a peer of this one.
+    /// The ticket (a string with another node's ID and addresses) is malformed, or that node cannot be a peer
+    /// of this one.
     #[error("invalid ticket: {reason}")]
     BadTicket {
         /// What is wrong with the ticket.
@@ -17,7 +19,8 @@ pub enum PeerError {
         /// What failed.
         reason: String,
     },
-    /// The node is not a removable peer. A peer can be removed only if it was added at runtime and is not a member.
+    /// The node is not a removable peer. A peer can be removed only if it was added at runtime and is not a
+    /// member.
     #[error(
         "cannot remove the peer {node_id}: it is a member, is in the setting `peers`, or is not known to this node"
     )]

@@ -1,9 +1,10 @@
 //! Serves the methods that need no credentials: logins and health checks.
 //!
 //! # Invariants
-//! - These calls take no memory from the input account, the shared budget that the bodies of other requests wait for.
-//! - Each connection has its own concurrency slots for these calls. So a flood of calls on other connections cannot cause its
-//!   calls to be refused.
+//! - These calls take no memory from the input account, the shared budget that the bodies of other requests
+//!   wait for.
+//! - Each connection has its own concurrency slots for these calls. So a flood of calls on other connections
+//!   cannot cause its calls to be refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +32,8 @@ use crate::middleware::Kind;
 use crate::refusal::{refused, refused_as_json};
 use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
-/// Maximum length of a request without credentials. It fits a login with a name and a password of a kilobyte, even if every
-/// character is escaped.
+/// Maximum length of a request without credentials. It fits a login with a name and a password of a kilobyte,
+/// even if every character is escaped.
 pub(super) const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
 
 pub(super) async fn grpc(
@@ -47,8 +48,8 @@ pub(super) async fn grpc(
         let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
         let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
         let caller = etcd.caller(&sender)?;
-        // If the sender of a health check may access this node, mark the connection as authenticated. That lets a load balancer
-        // keep its connection although it sends only health checks.
+        // If the sender of a health check may access this node, mark the connection as authenticated. That
+        // lets a load balancer keep its connection although it sends only health checks.
         if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
             sender.connection.note_authenticated();
         }
@@ -87,8 +88,8 @@ pub(super) async fn json(
     }
 }
 
-/// Takes a concurrency slot for a login or a health check, and reads the request's body. Uses the connection's own slot if one
-/// is free, otherwise a shared one, and fails if there is neither.
+/// Takes a concurrency slot for a login or a health check, and reads the request's body. Uses the
+/// connection's own slot if one is free, otherwise a shared one, and fails if there is neither.
 async fn receive(
     etcd: &Etcd,
     kind: Kind,

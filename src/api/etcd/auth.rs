@@ -29,8 +29,8 @@ use aspen_access::declared::PASSWORD_MAX_BYTES;
 use aspen_access::looks_like_client_token;
 
 impl Etcd {
-    /// Writes a change of users or roles on behalf of `caller`, an administrator, and records it in the audit log. Returns the
-    /// revision for the response header.
+    /// Writes a change of users or roles on behalf of `caller`, an administrator, and records it in the audit
+    /// log. Returns the revision for the response header.
     async fn change(&self, caller: &Caller, change: Change) -> Result<i64, Refusal> {
         guard::ensure_change_lasts(&self.api, &change).await?;
         let (action, detail) = crate::auth::audit::describe(&change);
@@ -71,8 +71,9 @@ async fn log_in(
     caller: &Caller,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<String, Refusal> {
-    // Accept the node's token as the password of `root`, and a client's token as the password for that client's name. The token
-    // is returned unchanged. This serves programs that can send only a name and a password.
+    // Accept the node's token as the password of `root`, and a client's token as the password for that
+    // client's name. The token is returned unchanged. This serves programs that can send only a name and a
+    // password.
     let access = &etcd.api.access;
     let token = password.as_bytes();
     middleware::refresh_for_unknown_client(etcd, token).await;
@@ -102,7 +103,8 @@ async fn log_in(
     let turn = etcd.login_queue.turn(caller.credentials()).await?;
     let view = reader.auth();
     let user = view.user(&name)?;
-    // Log the name only if such a user exists. An unknown name may be a password that was typed into the wrong field.
+    // Log the name only if such a user exists. An unknown name may be a password that was typed into the
+    // wrong field.
     user.clone().map_or(Who::Anyone, Who::User).note_in(caller.trace());
     let version = reader.cluster_version()?;
     let is_right = etcd.verified_passwords.verify(turn, user.as_ref(), password, version).await?;
@@ -154,7 +156,8 @@ pub(super) async fn change_password(
 ) -> Result<AuthUserChangePasswordResponse, Refusal> {
     let password = std::mem::take(&mut request.password);
     request.hashed_password = hash(&etcd, password.clone(), &request.hashed_password).await?;
-    // Check the password after hashing it, so that guessing a declared password is as slow here as in a login.
+    // Check the password after hashing it, so that guessing a declared password is as slow here as in a
+    // login.
     guard::ensure_password_lasts(&etcd.api, &request.name, &password).await?;
     let revision = etcd.change(&caller, Change::ChangePassword(request)).await?;
     Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
@@ -168,8 +171,8 @@ pub(super) async fn grant_permission(
     let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
     match etcd.change(&caller, Change::GrantPermission(request)).await {
         Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
-        // The write was refused because the permission's key range is empty, such as from `b` to `a`. Return etcd's exact error
-        // text, because clients compare it.
+        // The write was refused because the permission's key range is empty, such as from `b` to `a`. Return
+        // etcd's exact error text, because clients compare it.
         Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
             Err(Status::invalid_argument("etcdserver: invalid auth management").into())
         }

@@ -1,10 +1,11 @@
-//! Passes a protobuf-encoded request to the handler of an etcd method, after reserving the memory to decode it. gRPC and the
-//! JSON gateway both use this.
+//! Passes a protobuf-encoded request to the handler of an etcd method, after reserving the memory to decode
+//! it. gRPC and the JSON gateway both use this.
 //!
 //! # Invariants
-//! - A call reserves memory for the elements of its lists, such as a transaction's operations, before they are decoded. It holds
-//!   that memory until its reply is sent.
-//! - A message with more than [`IN_TASK_MAX_FIELDS`] fields is never handled on a thread that runs async tasks.
+//! - A call reserves memory for the elements of its lists, such as a transaction's operations, before they
+//!   are decoded. It holds that memory until its reply is sent.
+//! - A message with more than [`IN_TASK_MAX_FIELDS`] fields is never handled on a thread that runs async
+//!   tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,8 @@ pub(super) async fn call(
     if let Some(elements) = method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
         return call_counted(etcd, method, sender, message, elements).await;
     }
-    // The message has more than `IN_TASK_MAX_FIELDS` fields, so other threads count its list elements and run the call.
+    // The message has more than `IN_TASK_MAX_FIELDS` fields, so other threads count its list elements and run
+    // the call.
     let etcd = etcd.clone();
     let method = method.clone();
     let sender = sender.clone();
@@ -43,10 +45,11 @@ pub(super) async fn call(
         .await?
 }
 
-/// Runs a unary method, after reserving memory to decode the request's lists, which have `elements` elements in total.
+/// Runs a unary method, after reserving memory to decode the request's lists, which have `elements` elements
+/// in total.
 ///
-/// If the cluster is not bootstrapped yet, retries for up to `LEADER_WAIT_MS`. Scripts for etcd send their first request right
-/// after starting the server, because etcd holds requests until it has a cluster.
+/// If the cluster is not bootstrapped yet, retries for up to `LEADER_WAIT_MS`. Scripts for etcd send their
+/// first request right after starting the server, because etcd holds requests until it has a cluster.
 async fn call_counted(
     etcd: &Etcd,
     method: &Method,
@@ -75,8 +78,8 @@ async fn call_counted(
     Ok(answered)
 }
 
-/// Counts an incoming message of a stream in the metrics, and refuses it if it has too many fields to be decoded in an async
-/// task. Real clients send at most ten fields.
+/// Counts an incoming message of a stream in the metrics, and refuses it if it has too many fields to be
+/// decoded in an async task. Real clients send at most ten fields.
 pub(super) fn check_stream_message(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
     method.received_bytes.increment(message.len() as u64);
     if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use aspen_model::Member;
 
-/// Chooses the address at which a client can reach `member`. `own` is this node's own member, and `local` is the IP address on
-/// which this node accepted the client's connection.
+/// Chooses the address at which a client can reach `member`. `own` is this node's own member, and `local` is
+/// the IP address on which this node accepted the client's connection.
 pub(super) fn client_addr(
     member: &Member,
     own: Option<&Member>,
@@ -16,8 +16,9 @@ pub(super) fn client_addr(
         return Some(listens);
     }
     let ips = |member: &Member| member.addresses.iter().map(SocketAddr::ip).collect::<Vec<_>>();
-    // A member that listens on `[::]` accepts both IP versions, but one on `0.0.0.0` accepts only IPv4. For the latter, even
-    // `local` is unusable if it is IPv6: the client then connected through another of this node's listening sockets.
+    // A member that listens on `[::]` accepts both IP versions, but one on `0.0.0.0` accepts only IPv4. For
+    // the latter, even `local` is unusable if it is IPv6: the client then connected through another of this
+    // node's listening sockets.
     let is_served = |ip: &IpAddr| ip.is_ipv4() || listens.is_ipv6();
     let ip = match local.filter(is_served) {
         Some(local) if own.is_some_and(|own| own.node_id == member.node_id) => local,
@@ -29,8 +30,9 @@ pub(super) fn client_addr(
     Some(SocketAddr::new(ip, listens.port()))
 }
 
-/// Whether `member` listens on a loopback address and port that another member also uses on its own machine. A client that
-/// connects there might reach the wrong member. This is common, because members use the same port by default.
+/// Whether `member` listens on a loopback address and port that another member also uses on its own machine.
+/// A client that connects there might reach the wrong member. This is common, because members use the same
+/// port by default.
 pub(super) fn shares_loopback(member: &Member, members: &[Member]) -> bool {
     let is_loopback = |addr: &SocketAddr| addr.ip().to_canonical().is_loopback();
     let Some(addr) = member.http_addr.filter(is_loopback) else { return false };
@@ -41,21 +43,21 @@ pub(super) fn shares_loopback(member: &Member, members: &[Member]) -> bool {
         .any(|other| other == addr || (other.port() == addr.port() && !is_loopback(&other)))
 }
 
-/// Returns the candidate address that is most likely to be in the client's network. `own` lists this machine's addresses, and
-/// `local` is the address to which the client connected.
+/// Returns the candidate address that is most likely to be in the client's network. `own` lists this
+/// machine's addresses, and `local` is the address to which the client connected.
 fn nearest(
     candidates: impl Iterator<Item = IpAddr>,
     own: &[IpAddr],
     local: Option<IpAddr>,
 ) -> Option<IpAddr> {
-    // If the client is on this machine, it can use all of this machine's networks. Otherwise only the network of `local` is
-    // known to work.
+    // If the client is on this machine, it can use all of this machine's networks. Otherwise only the network
+    // of `local` is known to work.
     let networks =
         local.filter(|local| !local.is_loopback()).map_or_else(|| own.to_vec(), |local| vec![local]);
     candidates.max_by_key(|ip| {
         let shared_bits = networks.iter().filter_map(|network| common_prefix_bits(*ip, *network)).max();
-        // Avoid a candidate that is also one of this machine's addresses. An address that two machines share belongs to a local
-        // bridge, such as Docker's.
+        // Avoid a candidate that is also one of this machine's addresses. An address that two machines share
+        // belongs to a local bridge, such as Docker's.
         (
             !ip.is_loopback(),
             !own.contains(ip),

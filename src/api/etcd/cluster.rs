@@ -1,5 +1,5 @@
-//! Handlers of etcd's Cluster service, which lists, promotes and removes members. `MemberAdd` is not supported: a new node joins
-//! with a ticket, or by being listed in the members' settings.
+//! Handlers of etcd's Cluster service, which lists, promotes and removes members. `MemberAdd` is not
+//! supported: a new node joins with a ticket, or by being listed in the members' settings.
 
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
-/// Maximum age of a member's cached status report, from which `MemberList` takes that member's client URLs. An older report is
-/// fetched again. A member takes longer than this to restart with other URLs, so a younger report is still correct.
+/// Maximum age of a member's cached status report, from which `MemberList` takes that member's client URLs.
+/// An older report is fetched again. A member takes longer than this to restart with other URLs, so a younger
+/// report is still correct.
 const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
 impl Etcd {
@@ -30,14 +31,15 @@ impl Etcd {
             let urls = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
             urls.filter(|urls| !urls.is_empty())
         };
-        // Detect members that this client cannot reach: those whose `http_addr` is a loopback address, while the client has
-        // connected over the network (to one of `extra_http_addrs`).
+        // Detect members that this client cannot reach: those whose `http_addr` is a loopback address, while
+        // the client has connected over the network (to one of `extra_http_addrs`).
         let local = connection.caller.local_addr();
         let is_loopback = |addr: std::net::SocketAddr| addr.ip().to_canonical().is_loopback();
         let is_out_of_reach = |member: &aspen_model::Member| {
             member.http_addr.is_some_and(is_loopback) && !local.is_none_or(is_loopback)
         };
-        // Clients use these URLs to discover members, so each URL must be reachable from the requesting client.
+        // Clients use these URLs to discover members, so each URL must be reachable from the requesting
+        // client.
         let client_urls = |member: &aspen_model::Member| match &connection.channel {
             Channel::Tunnel { listen, .. } => vec![url(*listen)],
             _ => advertised(member).unwrap_or_else(|| {
@@ -55,7 +57,8 @@ impl Etcd {
                 addr.iter().map(|addr| format!("{scheme}://{addr}")).collect()
             }),
         };
-        // List a member's URL only if it leads to that member. If it led to another member, a dead member would look healthy.
+        // List a member's URL only if it leads to that member. If it led to another member, a dead member
+        // would look healthy.
         let has_own_url = |member: &aspen_model::Member| match &connection.channel {
             _ if member.node_id == status.node_id => true,
             Channel::Tunnel { .. } => false,
@@ -64,9 +67,10 @@ impl Etcd {
                     || !(is_out_of_reach(member) || shares_loopback(member, &status.members))
             }
         };
-        // If the check above leaves no voter with a client URL, list a URL for one voter anyway, although it may lead to another
-        // member. etcd's Go client skips learners, and would otherwise have no endpoint left. Prefer the leader: that URL cannot
-        // make a dead leader look healthy, because this node's health checks then fail too.
+        // If the check above leaves no voter with a client URL, list a URL for one voter anyway, although it
+        // may lead to another member. etcd's Go client skips learners, and would otherwise have no endpoint
+        // left. Prefer the leader: that URL cannot make a dead leader look healthy, because this node's
+        // health checks then fail too.
         let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
         let stand_in = voters().max_by_key(|voter| voter.role == Role::Leader).map(|voter| voter.node_id);
         let stand_in = stand_in.filter(|_| !voters().any(has_own_url));

@@ -1,12 +1,13 @@
 //! Sends gRPC clients to another member while this one is cut off from the leader.
 //!
-//! etcd's Go client spreads its calls over all members that it reaches, so a member that holds them stalls every program.
-//! The JSON gateway must keep holding them: Patroni repeats a refused call on the same member, and moves on only after
-//! a timeout.
+//! etcd's Go client spreads its calls over all members that it reaches, so a member that holds them stalls
+//! every program. The JSON gateway must keep holding them: Patroni repeats a refused call on the same member,
+//! and moves on only after a timeout.
 //!
 //! # Invariants
-//! - A call is refused with [`Refusal::no_connection`] only before its handler has begun, because the client repeats it
-//!   even if it writes. No error of a handler becomes that refusal: a lock, for example, may fail after its first write.
+//! - A call is refused with [`Refusal::no_connection`] only before its handler has begun, because the client
+//!   repeats it even if it writes. No error of a handler becomes that refusal: a lock, for example, may fail
+//!   after its first write.
 //! - Without `hasleader`, a call that this member can serve alone is never refused.
 
 use std::time::Duration;
@@ -29,8 +30,8 @@ use crate::middleware::Kind;
 use crate::middleware::stream_end::until;
 use crate::refusal::Refusal;
 
-/// Time that a call is held before it is refused. The Go client makes 100 attempts, which thus last for 25 s if no member
-/// has a leader.
+/// Time that a call is held before it is refused. The Go client makes 100 attempts, which thus last for 25 s
+/// if no member has a leader.
 const HOLD_MS: u64 = 250;
 
 impl Etcd {
@@ -39,8 +40,8 @@ impl Etcd {
     }
 }
 
-/// Holds a unary call that needs a leader, and refuses it if this member is then still cut off. The call's handler must
-/// not have begun.
+/// Holds a unary call that needs a leader, and refuses it if this member is then still cut off. The call's
+/// handler must not have begun.
 pub(super) async fn admit(
     etcd: &Etcd,
     method: &Method,
@@ -81,8 +82,8 @@ fn needs_leader(etcd: &Etcd, method: &Method, message: Bytes) -> bool {
     }
 }
 
-/// Whether this member can accept or reject a login without the leader's lists of users and clients. A user or a client
-/// that it does not know may have been added since it was cut off.
+/// Whether this member can accept or reject a login without the leader's lists of users and clients. A user
+/// or a client that it does not know may have been added since it was cut off.
 fn can_verify(etcd: &Etcd, login: &AuthenticateRequest) -> bool {
     let access = &etcd.api.access;
     let token = login.password.as_bytes();
@@ -98,8 +99,8 @@ fn can_verify(etcd: &Etcd, login: &AuthenticateRequest) -> bool {
     })
 }
 
-/// Runs a stream that requires a leader (`hasleader`). The stream is refused or ended as soon as this member is cut off,
-/// so that its client can still renew a short lease on another member.
+/// Runs a stream that requires a leader (`hasleader`). The stream is refused or ended as soon as this member
+/// is cut off, so that its client can still renew a short lease on another member.
 pub(super) async fn while_in_contact(
     etcd: &Etcd,
     begin: impl Future<Output = Result<Messages<Outgoing>, Refusal>>,

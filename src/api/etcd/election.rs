@@ -47,8 +47,8 @@ pub(super) async fn proclaim(
         success: vec![PutRequest { lease, ..PutRequest::new(entry.key, value) }.into()],
         failure: Vec::new(),
     };
-    // Map `NotFound` to `Unknown`, as etcd does. Leave an `Outdated` error (users or roles have changed) as it is, so that this
-    // node retries the call under the new permissions.
+    // Map `NotFound` to `Unknown`, as etcd does. Leave an `Outdated` error (users or roles have changed) as
+    // it is, so that this node retries the call under the new permissions.
     let refused =
         |refusal: Refusal| if refusal.is_outdated() { refusal } else { not_found_as_unknown(refusal) };
     let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;
@@ -84,7 +84,8 @@ struct Observer {
     caller: Caller,
     name: bytes::Bytes,
     range: KeyRange,
-    /// The keys of all candidates in the election. The key with the lowest create revision belongs to the leader.
+    /// The keys of all candidates in the election. The key with the lowest create revision belongs to the
+    /// leader.
     queue: Vec<KeyValue>,
     /// The memory reservation for the candidates in `queue`.
     charge: Option<Charge>,
@@ -135,8 +136,8 @@ impl Observer {
             match news? {
                 Notification::Changes { events, up_to, .. } => {
                     let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-                    // Apply all events of a revision before reporting the leader. Otherwise a candidate that is deleted in the
-                    // same revision as the leader could be reported as the next leader.
+                    // Apply all events of a revision before reporting the leader. Otherwise a candidate that
+                    // is deleted in the same revision as the leader could be reported as the next leader.
                     for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
                         self.apply(events);
                         self.note(up_to)?;
@@ -175,7 +176,8 @@ impl Observer {
         Status::unavailable(format!("the history of election {name} was compacted: observe it again")).into()
     }
 
-    /// Updates the memory reservation for the candidates, and queues a response if the leader or its value has changed.
+    /// Updates the memory reservation for the candidates, and queues a response if the leader or its value
+    /// has changed.
     fn note(&mut self, revision: Revision) -> Result<(), Refusal> {
         let bytes =
             self.queue.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + 2 * kv.value.len()).sum();

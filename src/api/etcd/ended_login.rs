@@ -1,12 +1,13 @@
 //! Answers a watch stream whose login has ended, on a node that admits only senders with valid credentials.
 //!
-//! etcd accepts such a stream, and cancels each watch that is created on it. Java's client then logs in again, but
-//! gives up permanently if the stream itself fails. A stream that creates no watch is refused like any other call.
+//! etcd accepts such a stream, and cancels each watch that is created on it. Java's client then logs in
+//! again, but gives up permanently if the stream itself fails. A stream that creates no watch is refused like
+//! any other call.
 //!
 //! # Invariants
 //!
-//! Anyone can open such a stream. So it reveals nothing of the cluster, not even the revision, and its connection stays
-//! unauthenticated. Its requests are limited in size and time like the request of a login.
+//! Anyone can open such a stream. So it reveals nothing of the cluster, not even the revision, and its
+//! connection stays unauthenticated. Its requests are limited in size and time like the request of a login.
 
 use std::time::Duration;
 
@@ -62,7 +63,8 @@ pub(super) fn grpc(etcd: &Etcd, sender: &Credentials, body: Body) -> Response {
     (Extension(Streamed::Messages), grpc_response(etcd, responses)).into_response()
 }
 
-/// Notifies `created` of each watch that the stream creates. Succeeds if the client ends the stream after at least one.
+/// Notifies `created` of each watch that the stream creates. Succeeds if the client ends the stream after at
+/// least one.
 async fn read_stream(
     etcd: Etcd,
     sender: Credentials,
@@ -102,7 +104,8 @@ pub(super) async fn json(etcd: &Etcd, sender: &Credentials, body: Body) -> Respo
     (Extension(Streamed::Lines), gateway::JSON, Body::from_stream(lines)).into_response()
 }
 
-/// Counts the watches that a request to the gateway creates. Returns `None` if its body is late, too long or invalid.
+/// Counts the watches that a request to the gateway creates. Returns `None` if its body is late, too long or
+/// invalid.
 async fn count_watches(etcd: &Etcd, sender: &Credentials, mut body: Body) -> Option<usize> {
     let text = timeout(REQUESTS_TIMEOUT, anonymous::read(etcd, sender, &mut body)).await.ok()?.ok()?;
     let count = |text: &[u8]| {

@@ -1,4 +1,5 @@
-//! Adds and removes the framing of gRPC messages. Each message is preceded by a compression flag and its length.
+//! Adds and removes the framing of gRPC messages. Each message is preceded by a compression flag and its
+//! length.
 
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
@@ -11,14 +12,15 @@ use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 use super::Etcd;
 use crate::refusal::Refusal;
 
-/// Bytes by which a client's gRPC message may exceed the request size limit, `request_max_bytes`. etcd allows the same margin.
+/// Bytes by which a client's gRPC message may exceed the request size limit, `request_max_bytes`. etcd allows
+/// the same margin.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Maximum decompressed length of a message that is decompressed directly in the request's async task. Longer messages are
-/// decompressed on another thread.
+/// Maximum decompressed length of a message that is decompressed directly in the request's async task. Longer
+/// messages are decompressed on another thread.
 pub(super) const SHORT_MAX_BYTES: usize = 16 * 1024;
 
 /// First size of the buffer for a decompressed message. Most messages are short.
@@ -36,8 +38,8 @@ impl Framed {
         Self(bytes)
     }
 
-    /// Frames `message` followed by `tail`, which holds further fields that are already encoded. The vector of `tail` is reused
-    /// if it has enough capacity for the prefix and `message`.
+    /// Frames `message` followed by `tail`, which holds further fields that are already encoded. The vector
+    /// of `tail` is reused if it has enough capacity for the prefix and `message`.
     pub(super) fn with_tail(message: &impl Message, mut tail: Vec<u8>) -> Self {
         let mut head = plain_prefix(message.encoded_len() + tail.len()).to_vec();
         message.encode(&mut head).expect("a vector grows");
@@ -60,8 +62,8 @@ pub(super) fn plain_prefix(length: usize) -> [u8; PREFIX_BYTES] {
     [0, a, b, c, d]
 }
 
-/// Returns the total length of a gRPC frame, including its prefix, from its first bytes `begun`. Returns `None` if the prefix is
-/// still incomplete.
+/// Returns the total length of a gRPC frame, including its prefix, from its first bytes `begun`. Returns
+/// `None` if the prefix is still incomplete.
 pub(super) fn framed_bytes(begun: &[u8]) -> Option<usize> {
     let [_, length @ ..] = begun.first_chunk::<PREFIX_BYTES>()?;
     Some(PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
@@ -78,7 +80,8 @@ pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
     Status::resource_exhausted(format!("grpc: received message larger than max ({bytes} vs. {max_bytes})"))
 }
 
-/// Strips the gRPC prefix from `framed` and returns the message. A compressed message is decompressed, up to `max_bytes`.
+/// Strips the gRPC prefix from `framed` and returns the message. A compressed message is decompressed, up to
+/// `max_bytes`.
 pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Result<Bytes, Refusal> {
     match unframe_cheaply(&framed).await {
         Some(message) => Ok(message),
@@ -86,8 +89,8 @@ pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Res
     }
 }
 
-/// Like [`unframe`], but never uses another thread. Returns `None` if the message is malformed, or decompresses to more than
-/// `SHORT_MAX_BYTES`.
+/// Like [`unframe`], but never uses another thread. Returns `None` if the message is malformed, or
+/// decompresses to more than `SHORT_MAX_BYTES`.
 pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     match framed.split_first_chunk() {
         Some((prefix, message)) if *prefix == plain_prefix(message.len()) => {
@@ -97,8 +100,8 @@ pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// Extracts the first gRPC message from `body` with tonic, and decompresses it up to `max_bytes`. Called for any body that is
-/// not exactly one uncompressed message, so `body` may also be malformed.
+/// Extracts the first gRPC message from `body` with tonic, and decompresses it up to `max_bytes`. Called for
+/// any body that is not exactly one uncompressed message, so `body` may also be malformed.
 async fn decompress(body: Bytes, max_bytes: usize) -> Result<Bytes, Status> {
     let gzip = Some(CompressionEncoding::Gzip);
     let mut messages = tonic::Streaming::new_request(Encoded, Full::new(body), gzip, Some(max_bytes));

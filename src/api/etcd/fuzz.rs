@@ -1,4 +1,5 @@
-//! The bodies of two fuzz targets in `fuzz/`. One tests the JSON decoder for etcd requests, and the other the protobuf decoder.
+//! The bodies of two fuzz targets in `fuzz/`. One tests the JSON decoder for etcd requests, and the other the
+//! protobuf decoder.
 
 use std::sync::LazyLock;
 
@@ -10,12 +11,13 @@ use prost::{Message, Name};
 use super::json;
 use crate::admission::elements::Shape;
 
-/// Request types that contain a list: one with a list of messages, one with enum values, and one with strings.
+/// Request types that contain a list: one with a list of messages, one with enum values, and one with
+/// strings.
 const WITH_LISTS: [&str; 3] =
     ["etcdserverpb.TxnRequest", "etcdserverpb.WatchRequest", "etcdserverpb.MemberAddRequest"];
 
-/// Fuzzes the decoder of the JSON gateway. `input` must either be refused, or become protobuf that is at most four times as
-/// long. Returns whether it decoded to a message that is not empty.
+/// Fuzzes the decoder of the JSON gateway. `input` must either be refused, or become protobuf that is at most
+/// four times as long. Returns whether it decoded to a message that is not empty.
 pub fn etcd_json(input: &[u8]) -> bool {
     let mut is_taken = false;
     for messages in WITH_LISTS.iter().filter_map(|name| json::decode(name, input).ok()) {
@@ -26,8 +28,8 @@ pub fn etcd_json(input: &[u8]) -> bool {
     is_taken
 }
 
-/// Fuzzes the decoder of gRPC transactions. Asserts that `Shape::count` is at least the number of decoded operations, and that
-/// `Tight` decodes the same transaction as prost. Returns whether `input` is valid.
+/// Fuzzes the decoder of gRPC transactions. Asserts that `Shape::count` is at least the number of decoded
+/// operations, and that `Tight` decodes the same transaction as prost. Returns whether `input` is valid.
 pub fn etcd_message(input: &[u8]) -> bool {
     static SHAPE: LazyLock<Shape> = LazyLock::new(|| Shape::of(&TxnRequest::full_name()));
     let mut txn = TxnRequest::default();

@@ -28,13 +28,14 @@ use crate::admission::sending::Streamed;
 use crate::middleware::Kind;
 use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
-/// Time that a streaming call of the JSON gateway waits for its first response or error, before it sends HTTP status 200 anyway.
-/// It is long enough that the error for a missing leader can still set the status. It is short enough that an idle stream does
-/// not reach the HTTP request timeout.
+/// Time that a streaming call of the JSON gateway waits for its first response or error, before it sends HTTP
+/// status 200 anyway. It is long enough that the error for a missing leader can still set the status. It is
+/// short enough that an idle stream does not reach the HTTP request timeout.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 
-/// Estimated factor by which a transaction's response grows from protobuf to JSON. Used to decide whether to encode it on a
-/// blocking thread. An operation's empty response grows about this much, and so does the work to encode it.
+/// Estimated factor by which a transaction's response grows from protobuf to JSON. Used to decide whether to
+/// encode it on a blocking thread. An operation's empty response grows about this much, and so does the work
+/// to encode it.
 const TXN_JSON_FACTOR: usize = 8;
 
 pub(super) const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
@@ -80,7 +81,8 @@ pub(super) async fn answer(
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
                         .inspect_err(|error| tracing::warn!("aborted a JSON response: {error}"));
-                    // Each chunk carries its own memory reservation, so the `ReplyShare` of the whole response is empty.
+                    // Each chunk carries its own memory reservation, so the `ReplyShare` of the whole
+                    // response is empty.
                     return Ok(
                         (JSON, Extension(ReplyShare::default()), Body::from_stream(chunks)).into_response()
                     );
@@ -96,11 +98,12 @@ pub(super) async fn answer(
             Ok(output::json(output::write_out(reply_bytes, write).await?, share))
         }
         Handler::Streaming(call) => {
-            // The HTTP body contains all requests of the stream. Its reserved memory, `held`, is released after the last request.
+            // The HTTP body contains all requests of the stream. Its reserved memory, `held`, is released
+            // after the last request.
             let requests =
                 stream::unfold((messages, method.clone(), held), |(mut messages, method, held)| async move {
-                    // Yield to other tasks now and then. A body can hold millions of messages that need no response, so the
-                    // stream might otherwise never pause.
+                    // Yield to other tasks now and then. A body can hold millions of messages that need no
+                    // response, so the stream might otherwise never pause.
                     tokio::task::coop::consume_budget().await;
                     Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });
@@ -112,8 +115,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Builds an HTTP response that streams each of `responses` as a line of JSON. If the first item is an error and arrives within
-/// `FIRST_MESSAGE_WAIT_MS`, it also sets the HTTP status.
+/// Builds an HTTP response that streams each of `responses` as a line of JSON. If the first item is an error
+/// and arrives within `FIRST_MESSAGE_WAIT_MS`, it also sets the HTTP status.
 async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory: FairQueue) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
     let code = GatewayCode::default();
@@ -144,7 +147,8 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory
     (Extension(Streamed::Lines), head, Body::from_stream(lines)).into_response()
 }
 
-/// The JSON for an error in a stream. It has the fields that etcd 3.5 sends, and the field `code` that later versions send.
+/// The JSON for an error in a stream. It has the fields that etcd 3.5 sends, and the field `code` that later
+/// versions send.
 fn stream_error_form(status: &Status) -> serde_json::Value {
     let mut error = error_form(status);
     let http = http_code(status.code());

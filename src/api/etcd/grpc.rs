@@ -1,7 +1,7 @@
 //! Serves etcd's methods over gRPC.
 //!
-//! This module frames the messages itself, and uses tonic only to decompress them. That saves two buffers and two copies for
-//! each put and get, and lets a long reply be sent in chunks.
+//! This module frames the messages itself, and uses tonic only to decompress them. That saves two buffers and
+//! two copies for each put and get, and lets a long reply be sent in chunks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ pub(super) async fn unary(
 ) -> Response {
     let max_bytes = framed_max_bytes(&etcd);
     let answered = async {
-        // The decompressed length of a compressed message is not known yet, so memory is reserved for the longest allowed message.
+        // The decompressed length of a compressed message is not known yet, so memory is reserved for the
+        // longest allowed message.
         let length =
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
@@ -85,7 +86,8 @@ fn succeeded() -> HeaderMap {
     HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])
 }
 
-/// Builds a response body from `chunks`. It ends with trailers that carry the gRPC status: OK, or the first error in `chunks`.
+/// Builds a response body from `chunks`. It ends with trailers that carry the gRPC status: OK, or the first
+/// error in `chunks`.
 fn with_trailers(chunks: Chunks) -> Body {
     let frames = stream::unfold(Some(chunks), |chunks| async move {
         let mut chunks = chunks?;
@@ -106,10 +108,11 @@ pub(super) async fn streaming(
     request: Request,
 ) -> Response {
     let is_snapshot = method.response.ends_with("SnapshotResponse");
-    // A snapshot that has begun needs no leader any more, and a watch checks for a leader between its responses.
+    // A snapshot that has begun needs no leader any more, and a watch checks for a leader between its
+    // responses.
     let ends_when_cut_off = sender.needs_leader && !is_snapshot && method.kind != Kind::Watches;
-    // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not set it on a
-    // snapshot stream, which holds none of that memory and has its own timeout.
+    // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not
+    // set it on a snapshot stream, which holds none of that memory and has its own timeout.
     let streamed = (!is_snapshot).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();

@@ -1,16 +1,19 @@
-//! Percent-encodes the `grpc-message` header exactly as etcd does, because some clients compare the header without decoding it.
+//! Percent-encodes the `grpc-message` header exactly as etcd does, because some clients compare the header
+//! without decoding it.
 //!
-//! etcd's Go library escapes only `%` and bytes that are not printable ASCII. tonic also escapes spaces and some punctuation.
+//! etcd's Go library escapes only `%` and bytes that are not printable ASCII. tonic also escapes spaces and
+//! some punctuation.
 
 use axum::http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use tonic::Status;
 
-/// The ASCII characters that Go's gRPC library percent-encodes in an error message: control characters and `%`.
+/// The ASCII characters that Go's gRPC library percent-encodes in an error message: control characters and
+/// `%`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// Re-encodes the `grpc-message` in `headers` (or trailers), if there is one, from tonic's percent-encoding to that of Go's gRPC
-/// library.
+/// Re-encodes the `grpc-message` in `headers` (or trailers), if there is one, from tonic's percent-encoding
+/// to that of Go's gRPC library.
 pub(crate) fn escape_as_go(headers: &mut HeaderMap) {
     let Some(header) = headers.get_mut(Status::GRPC_MESSAGE) else { return };
     let text: Vec<u8> = percent_decode(header.as_bytes()).collect();

@@ -1,7 +1,7 @@
 //! Enforces the [`Policy`] of each of etcd's methods, which says who may call it.
 //!
-//! A unary call is authorized only after its whole request has arrived. Otherwise a sender could delay the last byte until its
-//! permissions were revoked, and still be served.
+//! A unary call is authorized only after its whole request has arrived. Otherwise a sender could delay the
+//! last byte until its permissions were revoked, and still be served.
 
 use std::sync::Arc;
 

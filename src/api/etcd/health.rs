@@ -1,4 +1,5 @@
-//! gRPC's health service. Like `/readyz`, it needs no credentials, and reveals only whether the node is ready.
+//! gRPC's health service. Like `/readyz`, it needs no credentials, and reveals only whether the node is
+//! ready.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +47,8 @@ pub(super) async fn check(
     Ok(response(etcd.api.is_ready(etcd.api.cluster.status().state)))
 }
 
-/// Lists the health status of all services. A `List` request has no fields, so it is decoded as an empty `HealthCheckRequest`,
-/// which asks about the whole server.
+/// Lists the health status of all services. A `List` request has no fields, so it is decoded as an empty
+/// `HealthCheckRequest`, which asks about the whole server.
 pub(super) async fn list(
     etcd: Etcd,
     caller: Caller,
@@ -57,8 +58,8 @@ pub(super) async fn list(
     Ok(HealthListResponse { statuses: SERVICES.map(|name| (name.to_owned(), status)).into() })
 }
 
-/// Streams the node's health status: first the current one, and then each change. A stopping node sends `NotServing` before it
-/// ends the stream.
+/// Streams the node's health status: first the current one, and then each change. A stopping node sends
+/// `NotServing` before it ends the stream.
 pub(super) async fn watch(
     etcd: Etcd,
     _: Caller,

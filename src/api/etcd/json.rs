@@ -1,5 +1,5 @@
-//! Converts etcd's protobuf messages to and from JSON. Fields have the names from the `.proto` files, 64-bit numbers are
-//! strings, and bytes are base64.
+//! Converts etcd's protobuf messages to and from JSON. Fields have the names from the `.proto` files, 64-bit
+//! numbers are strings, and bytes are base64.
 
 mod from_json;
 mod to_json;
@@ -12,7 +12,8 @@ pub(super) use self::from_json::decode;
 pub(super) use self::to_json::{encode, to_text};
 use crate::rope::ByteFormat;
 
-/// Appends the JSON of a `KeyValue` to `text`. It writes the same fields as [`encode`], which is far slower on long lists.
+/// Appends the JSON of a `KeyValue` to `text`. It writes the same fields as [`encode`], which is far slower
+/// on long lists.
 pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     text.extend_from_slice(br#"{"key":""#);
     ByteFormat::Base64.write(&kv.key, text);
@@ -23,8 +24,8 @@ pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     end_key_value(kv, text);
 }
 
-/// Finishes a `KeyValue`'s JSON in `text`, which must end inside the string of the key or the value. Closes that string, appends
-/// the revisions, the version and the lease unless they are 0, and closes the object.
+/// Finishes a `KeyValue`'s JSON in `text`, which must end inside the string of the key or the value. Closes
+/// that string, appends the revisions, the version and the lease unless they are 0, and closes the object.
 pub(super) fn end_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
     let numbers = [

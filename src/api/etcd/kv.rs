@@ -15,7 +15,8 @@ use crate::admission::write_window::write_in_turn;
 use crate::refusal::Refusal;
 
 impl Etcd {
-    /// Checks the caller's permissions, runs the write `op`, and returns its whole reply. Use it only for writes whose reply is short.
+    /// Checks the caller's permissions, runs the write `op`, and returns its whole reply. Use it only for
+    /// writes whose reply is short.
     pub(super) async fn write(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Reply, Refusal> {
         let request = caller.stamp(Request::new(op));
         self.ensure_allowed(caller, &request).await?;
@@ -63,8 +64,8 @@ impl Etcd {
         let timer = meter.begin();
         let write = |request| async move { kv.change_keys(request).await };
         let answer = timer.end(write_in_turn(&self.0, caller.credentials(), request, write).await)?;
-        // If permissions have changed since the check above, a write is refused when it is applied from the log. A read-only
-        // transaction bypasses the log, so check for such a change here.
+        // If permissions have changed since the check above, a write is refused when it is applied from the
+        // log. A read-only transaction bypasses the log, so check for such a change here.
         if only_reads {
             self.ensure_current(caller)?;
         }
@@ -77,7 +78,8 @@ impl Etcd {
     }
 }
 
-/// Extracts the value of the variant `Outcome::$kind` from `$reply`. Panics if the reply has another variant, or none.
+/// Extracts the value of the variant `Outcome::$kind` from `$reply`. Panics if the reply has another variant,
+/// or none.
 macro_rules! outcome {
     ($reply:expr, $kind:ident) => {
         match $reply.outcome {

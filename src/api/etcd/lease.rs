@@ -22,22 +22,24 @@ use super::{Caller, Credentials, Etcd};
 use crate::admission::open::Priority;
 use crate::refusal::Refusal;
 
-/// Highest lease ID that a node generates if the client names none. Programs that read JSON numbers as doubles would round larger IDs.
+/// Highest lease ID that a node generates if the client names none. Programs that read JSON numbers as
+/// doubles would round larger IDs.
 const ID_MAX: i64 = (1 << 53) - 1;
 
-/// Maximum number of lease renewals that one stream has in progress. Concurrent renewals share a round trip to the leader, so
-/// 10,000 renewals take ten round trips.
+/// Maximum number of lease renewals that one stream has in progress. Concurrent renewals share a round trip
+/// to the leader, so 10,000 renewals take ten round trips.
 const RENEWALS_MAX_COUNT: usize = 1_024;
 
-/// Number of lease renewals that a stream may have in progress even if the node has no memory left. The stream's fixed memory
-/// reservation covers them.
+/// Number of lease renewals that a stream may have in progress even if the node has no memory left. The
+/// stream's fixed memory reservation covers them.
 const OWN_RENEWALS_MAX_COUNT: usize = 4;
 
 /// The memory that is reserved for each lease renewal in progress.
 const RENEWAL_BYTES: usize = 2 * 1024;
 
 impl Etcd {
-    /// Returns the IDs of all leases. As in etcd, it fails unless the sender may read all keys that are attached to those leases.
+    /// Returns the IDs of all leases. As in etcd, it fails unless the sender may read all keys that are
+    /// attached to those leases.
     pub(crate) async fn list_leases(&self, sender: &Credentials) -> Result<Vec<i64>, Refusal> {
         let leases = self.service()?.leases.list().await?;
         self.ensure_may_list(&self.caller(sender)?, &leases).await?;
@@ -65,8 +67,8 @@ pub(crate) async fn grant(
     caller: Caller,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Refusal> {
-    // Enforce the limit on the number of leases before writing. Each member keeps all leases in memory, and cannot refuse a
-    // grant once it is committed.
+    // Enforce the limit on the number of leases before writing. Each member keeps all leases in memory, and
+    // cannot refuse a grant once it is committed.
     let leases = etcd.service()?.replica.reader().leases();
     let max_count = etcd.api.memory.leases_count;
     if leases.count() >= max_count && leases.time_of(request.id).is_none() {
@@ -107,8 +109,9 @@ pub(super) async fn keep_alive(
     let open = etcd.open.clone();
     let requests = requests.and_then(move |request| {
         let own = own.clone();
-        // Reserve the renewal's memory from the budget for optional buffers, or else from the main budget. The fallback is
-        // needed because stalled replies can use up the optional budget, and that must not make leases expire.
+        // Reserve the renewal's memory from the budget for optional buffers, or else from the main budget.
+        // The fallback is needed because stalled replies can use up the optional budget, and that must not
+        // make leases expire.
         let charge = open.try_spare(RENEWAL_BYTES).or_else(|| open.try_charge(Priority::Bulk, RENEWAL_BYTES));
         async move {
             let permit = if charge.is_none() { own.acquire_owned().await.ok() } else { None };

@@ -16,8 +16,9 @@ use crate::refusal::Refusal;
 const LOCK_TTL_S: i64 = 60;
 
 impl Etcd {
-    /// Returns `lease` if it is not 0, and otherwise grants a new lease for the lock or election `name`. Checks the caller's
-    /// permissions first, so that a denied request leaves neither a lease nor a key behind.
+    /// Returns `lease` if it is not 0, and otherwise grants a new lease for the lock or election `name`.
+    /// Checks the caller's permissions first, so that a denied request leaves neither a lease nor a key
+    /// behind.
     pub(super) async fn lease_or_new(
         &self,
         caller: &Caller,
@@ -28,8 +29,8 @@ impl Etcd {
         if lease != 0 {
             return Ok(lease);
         }
-        // The lock's key will be `name`, a slash and the new lease's ID in hexadecimal. That ID is not known yet, so check the
-        // permission for the range of all possible IDs.
+        // The lock's key will be `name`, a slash and the new lease's ID in hexadecimal. That ID is not known
+        // yet, so check the permission for the range of all possible IDs.
         let [key, range_end] = [b"/1", b"/g"].map(|end| Bytes::from([name, &end[..]].concat()));
         self.ensure_may(caller, &KeyRange { key, range_end }, Access::Write)?;
         Ok(grant(self.clone(), caller.clone(), LeaseGrantRequest { ttl: LOCK_TTL_S, id: 0 }).await?.id)

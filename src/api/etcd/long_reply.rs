@@ -1,11 +1,13 @@
-//! Sends a long response while its keys are still being read, so that a larger response takes more time but not more memory.
+//! Sends a long response while its keys are still being read, so that a larger response takes more time but
+//! not more memory.
 //!
-//! The response is split into parts. A part either holds encoded bytes, or stands for one operation's key-value pairs, which are
-//! read only when the part is sent. A gRPC message begins with its length, so the pairs are read twice: first to measure them,
-//! then to send them. JSON needs only one pass.
+//! The response is split into parts. A part either holds encoded bytes, or stands for one operation's
+//! key-value pairs, which are read only when the part is sent. A gRPC message begins with its length, so the
+//! pairs are read twice: first to measure them, then to send them. JSON needs only one pass.
 //!
 //! # Invariants
-//! A reply that fails half way never looks complete: gRPC ends with an error status, and JSON with a broken connection.
+//! A reply that fails half way never looks complete: gRPC ends with an error status, and JSON with a broken
+//! connection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
@@ -29,23 +31,25 @@ use crate::admission::output::held;
 /// The longest message that gRPC clients accept.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// A long gRPC reply is read twice: first to measure its length, then to send it. Up to this many encoded bytes are cached from
-/// the first pass, if the node has memory to spare, and are not read again. The limit fits a page of small keys. Large values
-/// are cheaper to measure than to cache.
+/// A long gRPC reply is read twice: first to measure its length, then to send it. Up to this many encoded
+/// bytes are cached from the first pass, if the node has memory to spare, and are not read again. The limit
+/// fits a page of small keys. Large values are cheaper to measure than to cache.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// If the last encoded chunk of an operation's key-value pairs is at most this long, it is merged with the encoded bytes around
-/// it. The operation's memory reservation covers such a short chunk, so it needs none of its own.
+/// If the last encoded chunk of an operation's key-value pairs is at most this long, it is merged with the
+/// encoded bytes around it. The operation's memory reservation covers such a short chunk, so it needs none of
+/// its own.
 const JOINED_MAX_BYTES: usize = 256;
 
-/// Estimated bytes of JSON per key, besides the base64 of the key and value: field names, revisions, version and lease. Used
-/// only to size a buffer.
+/// Estimated bytes of JSON per key, besides the base64 of the key and value: field names, revisions, version
+/// and lease. Used only to size a buffer.
 const JSON_OVERHEAD_BYTES: usize = 128;
 
 /// A reply's encoded bytes, as a stream of chunks.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
 
-/// The response field that holds an operation's key-value pairs: `kvs` of a range, `prev_kv` of a put, or `prev_kvs` of a delete.
+/// The response field that holds an operation's key-value pairs: `kvs` of a range, `prev_kv` of a put, or
+/// `prev_kvs` of a delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Field {
     Kvs,
@@ -54,12 +58,13 @@ enum Field {
 }
 
 enum Part {
-    /// Bytes that are already encoded. Adjacent `Known` parts are merged to save memory, because a `Part` itself is larger than
-    /// a short encoded response.
+    /// Bytes that are already encoded. Adjacent `Known` parts are merged to save memory, because a `Part`
+    /// itself is larger than a short encoded response.
     Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),
-    /// Key-value pairs that are still to be read and written as JSON. The `bool` says whether the first pair has been written already.
+    /// Key-value pairs that are still to be read and written as JSON. The `bool` says whether the first pair
+    /// has been written already.
     Json(Keys, Field, bool),
 }
 
@@ -70,8 +75,8 @@ struct Encoded {
     bytes: usize,
 }
 
-/// The key-value pairs that still have to be added to each operation's response, indexed by the operation's position in the
-/// request. `next` is the index of the next operation to encode.
+/// The key-value pairs that still have to be added to each operation's response, indexed by the operation's
+/// position in the request. `next` is the index of the next operation to encode.
 struct Missing<T> {
     by_operation: BTreeMap<usize, T>,
     next: usize,
@@ -84,8 +89,8 @@ impl<T> Missing<T> {
     }
 }
 
-/// Encodes a long response as one gRPC message, and returns it as a stream of chunks. Its keys are first read to measure the
-/// message's length.
+/// Encodes a long response as one gRPC message, and returns it as a stream of chunks. Its keys are first read
+/// to measure the message's length.
 pub(super) fn as_grpc(answer: Answer) -> Chunks {
     let effect = answer.effect;
     let measured = async move {
@@ -102,8 +107,9 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
             return Err(KvError::RangeTooLarge { max_bytes: MESSAGE_MAX_BYTES });
         }
         message.prepend(super::framing::plain_prefix(message.bytes).to_vec());
-        // grpc-go ignores the status after an incomplete message, and any reset too, so only the log has the reason. Do
-        // not pad the message instead: a client that takes a message before its status would accept an incomplete list.
+        // grpc-go ignores the status after an incomplete message, and any reset too, so only the log has the
+        // reason. Do not pad the message instead: a client that takes a message before its status would
+        // accept an incomplete list.
         Ok(send(message.parts, share).inspect_err(|error| {
             tracing::info!(
                 "a long reply ended early, which Go clients report as \"unexpected EOF\": {error}. Read long lists in pages"
@@ -113,8 +119,8 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
     stream::once(measured).try_flatten().map_err(move |error| effect.blame(error)).boxed()
 }
 
-/// Encodes a range's result as the gRPC messages of `RangeStream`. Each message has a chunk of the keys, and the last one also
-/// has the header, `more` and `count`.
+/// Encodes a range's result as the gRPC messages of `RangeStream`. Each message has a chunk of the keys, and
+/// the last one also has the header, `more` and `count`.
 pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer) -> Chunks {
     let Response::ResponseRange(last) = response else { panic!("a range was answered with {response:?}") };
     let frame = |range| Framed::of(&RangeStreamResponse { range_response: Some(range) }).into_bytes();
@@ -137,7 +143,8 @@ pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer
     chunks.boxed()
 }
 
-/// Encodes a long response as one JSON object, and returns it as a stream of chunks. Its keys are read as the stream is polled.
+/// Encodes a long response as one JSON object, and returns it as a stream of chunks. Its keys are read as the
+/// stream is polled.
 pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks {
     let parts = lay_out(response, |response| {
         let mut parts = VecDeque::new();
@@ -151,8 +158,8 @@ pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks
     stream::once(parts).try_flatten().boxed()
 }
 
-/// Runs `work`, which splits a response into parts. For a transaction it runs on a blocking thread, because a transaction can
-/// have many operations.
+/// Runs `work`, which splits a response into parts. For a transaction it runs on a blocking thread, because a
+/// transaction can have many operations.
 async fn lay_out<T: Send + 'static>(
     response: Response,
     work: impl FnOnce(Response) -> T + Send + 'static,
@@ -175,8 +182,8 @@ fn push(parts: &mut VecDeque<Part>, part: Part) {
 fn send(parts: VecDeque<Part>, share: ReplyShare) -> Chunks {
     let chunks = stream::try_unfold((parts, share), |(mut parts, share)| async move {
         while let Some(part) = parts.pop_front() {
-            // Yield to other tasks now and then. Thousands of parts can be ready, and with a fast client this task would never
-            // have to wait.
+            // Yield to other tasks now and then. Thousands of parts can be ready, and with a fast client this
+            // task would never have to wait.
             tokio::task::coop::consume_budget().await;
             let (chunk, rest) = part.next().await?;
             if let Some(rest) = rest {
@@ -214,9 +221,9 @@ impl Part {
     }
 }
 
-/// Reads through an operation's key-value pairs to find their encoded length, and sets `more` and `count` in `response`. Returns
-/// that length and the parts to send. The first chunks are cached in those parts until the byte budget `kept_bytes_left` is used
-/// up. The rest is read again when it is sent.
+/// Reads through an operation's key-value pairs to find their encoded length, and sets `more` and `count` in
+/// `response`. Returns that length and the parts to send. The first chunks are cached in those parts until
+/// the byte budget `kept_bytes_left` is used up. The rest is read again when it is sent.
 async fn measure(
     mut keys: Keys,
     response: &mut Response,
@@ -242,8 +249,8 @@ async fn measure(
     Ok(encoded)
 }
 
-/// Encodes `response` as protobuf parts, taking each operation's keys from `missing`. The keys come after the other fields,
-/// which is valid because protobuf allows any field order.
+/// Encodes `response` as protobuf parts, taking each operation's keys from `missing`. The keys come after the
+/// other fields, which is valid because protobuf allows any field order.
 fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
     let known = match response {
         Response::ResponseRange(range) => range.encode_to_vec(),
@@ -269,7 +276,8 @@ fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
 /// The protobuf field number of `TxnResponse.responses`.
 const TXN_RESPONSES_FIELD: u32 = 3;
 
-/// Returns the protobuf field number and the JSON name under which a `ResponseOp` holds this kind of response.
+/// Returns the protobuf field number and the JSON name under which a `ResponseOp` holds this kind of
+/// response.
 fn in_response_op(response: &Response) -> (u32, &'static str) {
     match response {
         Response::ResponseRange(_) => (1, "response_range"),
@@ -295,7 +303,8 @@ impl Encoded {
     }
 }
 
-/// Appends the JSON of `response` to `parts`. Each operation's keys are taken from `missing`, and become a part that reads them later.
+/// Appends the JSON of `response` to `parts`. Each operation's keys are taken from `missing`, and become a
+/// part that reads them later.
 fn push_json(response: Response, missing: &mut Missing<Keys>, parts: &mut VecDeque<Part>) {
     let text = |text: &str| Part::Known(text.into());
     if let Response::ResponseTxn(TxnResponse { header, succeeded, responses }) = response {
@@ -323,8 +332,8 @@ fn push_json(response: Response, missing: &mut Missing<Keys>, parts: &mut VecDeq
     push(parts, text("}"));
 }
 
-/// Encodes `message` as JSON without the closing brace, so that more fields can be appended. The object is never empty, because
-/// each response has a header, so the next field can always start with a comma.
+/// Encodes `message` as JSON without the closing brace, so that more fields can be appended. The object is
+/// never empty, because each response has a header, so the next field can always start with a comma.
 fn open_json<M: Message + Name>(message: &M) -> Part {
     let mut text = json::encode(&M::full_name(), &message.encode_to_vec()).to_string();
     text.pop();

@@ -1,9 +1,10 @@
-//! Encodes and sends long watch responses chunk by chunk, so that the node does not keep a whole encoded copy for each watcher.
+//! Encodes and sends long watch responses chunk by chunk, so that the node does not keep a whole encoded copy
+//! for each watcher.
 //!
 //! # Invariants
 //! - A protobuf message has exactly the length that its gRPC prefix states, or its stream ends with an error.
-//! - A long JSON line is assembled in one buffer only after that memory has been reserved from `spare`, the pool of optional
-//!   reply memory.
+//! - A long JSON line is assembled in one buffer only after that memory has been reserved from `spare`, the
+//!   pool of optional reply memory.
 
 use std::time::Duration;
 
@@ -30,16 +31,18 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// A JSON line whose estimated length is within this limit is always buffered whole, to be sent as one HTTP chunk. The node
-/// waits as long as necessary for that memory.
+/// A JSON line whose estimated length is within this limit is always buffered whole, to be sent as one HTTP
+/// chunk. The node waits as long as necessary for that memory.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
-/// A JSON line up to this length may be buffered whole and sent as one HTTP chunk, even if it is larger than `spare`, the memory
-/// pool for such buffers. This is enough for one event with the largest value that the default limits allow.
+/// A JSON line up to this length may be buffered whole and sent as one HTTP chunk, even if it is larger than
+/// `spare`, the memory pool for such buffers. This is enough for one event with the largest value that the
+/// default limits allow.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// How long a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to buffer it as one HTTP chunk. After that it
-/// is sent in several chunks, so that slow clients that hold the memory do not stall others.
+/// How long a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to buffer it as one HTTP
+/// chunk. After that it is sent in several chunks, so that slow clients that hold the memory do not stall
+/// others.
 const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 
 /// Upper limit of the bytes that an event takes in JSON in addition to its keys and values.
@@ -78,8 +81,9 @@ impl LongResponse {
     pub(crate) fn into_protobuf(self) -> Messages<Bytes> {
         let layout =
             Layout { opening: self.head.encode_to_vec(), separator: "", closing: "", event: protobuf };
-        // A compaction at the revision of these events removes their previous values. If that happens while they are sent, the
-        // message can become shorter than the length prefix that was already sent. End the stream with an error in that case.
+        // A compaction at the revision of these events removes their previous values. If that happens while
+        // they are sent, the message can become shorter than the length prefix that was already sent. End the
+        // stream with an error in that case.
         let changed =
             || Status::unavailable("the revision was compacted while it was sent: resume the watch").into();
         let events =
@@ -93,8 +97,8 @@ impl LongResponse {
         rope::encode(layout, events.boxed())
     }
 
-    /// Encodes the response as one line for the JSON gateway. The line is sent as a single HTTP chunk if the memory pool `spare`
-    /// can supply a buffer for all of it, and otherwise in several chunks.
+    /// Encodes the response as one line for the JSON gateway. The line is sent as a single HTTP chunk if the
+    /// memory pool `spare` can supply a buffer for all of it, and otherwise in several chunks.
     pub(crate) fn into_json_line(self, spare: FairQueue) -> Messages<Bytes> {
         let max_bytes = self.size.bytes / 3 * 4 + (self.size.count + 1) * EVENT_JSON_OVERHEAD_BYTES;
         let mut chunks = rope::encode(json_layout(&self.head), self.events);
@@ -120,8 +124,8 @@ impl LongResponse {
     }
 }
 
-/// Appends `event` to `rope` as a protobuf `events` field of a `WatchResponse`. In each `KeyValue`, the key and value are
-/// written after the numeric fields, which is valid because protobuf allows any field order.
+/// Appends `event` to `rope` as a protobuf `events` field of a `WatchResponse`. In each `KeyValue`, the key
+/// and value are written after the numeric fields, which is valid because protobuf allows any field order.
 fn protobuf(event: &Event, rope: &mut Rope) {
     let begin = |field, length: usize, rope: &mut Rope| {
         encode_key(field, WireType::LengthDelimited, &mut rope.tail);

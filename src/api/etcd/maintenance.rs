@@ -39,8 +39,8 @@ pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<St
     })
 }
 
-/// Lists a `NOSPACE` alarm for each member whose disk is full. Requests to set or clear alarms do nothing: an alarm ends by
-/// itself when the disk has space again.
+/// Lists a `NOSPACE` alarm for each member whose disk is full. Requests to set or clear alarms do nothing: an
+/// alarm ends by itself when the disk has space again.
 pub(super) async fn alarm(etcd: Etcd, _: Caller, request: AlarmRequest) -> Result<AlarmResponse, Refusal> {
     let header = etcd.header_applied()?;
     if request.action() != AlarmAction::Get || request.alarm() == AlarmType::Corrupt {
@@ -68,7 +68,8 @@ pub(super) async fn defragment(
     let service = etcd.service()?.clone();
     let stopping = etcd.api.stopping.clone();
     let turn = etcd.defragmenting.clone().lock_owned().await;
-    // Run in a separate task, so that the defragmentation continues if the client gives up, as etcdctl does after 5 s by default.
+    // Run in a separate task, so that the defragmentation continues if the client gives up, as etcdctl does
+    // after 5 s by default.
     let work = tokio::spawn(async move {
         let _turn = turn;
         let ended =
@@ -106,8 +107,8 @@ pub(super) async fn hash_kv(
 ) -> Result<HashKvResponse, Refusal> {
     let service = etcd.service()?;
     let compacted: Revision = service.replica.reader().compacted_revision();
-    // Read the current revision once, before hashing. `etcdctl` labels the hash with the header's revision, so the header must
-    // not show a revision that was applied while the keys were read.
+    // Read the current revision once, before hashing. `etcdctl` labels the hash with the header's revision,
+    // so the header must not show a revision that was applied while the keys were read.
     let current = service.replica.reader().revision();
     let at = if revision > 0 { revision.into() } else { current };
     let mut range = KeyRange::all();

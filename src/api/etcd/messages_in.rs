@@ -1,10 +1,12 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
-//! A separate task reads each stream ahead of its handler, queues the messages, and charges them to the node's memory budget.
-//! The task is needed because a handler is not polled while its client reads no responses. Without the task, further requests
-//! would pile up in h2's buffers, which no memory budget covers.
+//! A separate task reads each stream ahead of its handler, queues the messages, and charges them to the
+//! node's memory budget. The task is needed because a handler is not polled while its client reads no
+//! responses. Without the task, further requests would pile up in h2's buffers, which no memory budget
+//! covers.
 //!
-//! If other calls have used up the memory, a short message waits until the handler has taken the stream's earlier ones.
+//! If other calls have used up the memory, a short message waits until the handler has taken the stream's
+//! earlier ones.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,20 +28,21 @@ use crate::admission::open::{Charge, Priority};
 use crate::admission::output::held;
 use crate::refusal::Refusal;
 
-/// The length of the shortest useful message, a lease renewal, including its gRPC prefix. Used to size the read-ahead queue,
-/// which has one slot for each such message that fits in an HTTP/2 stream window.
+/// The length of the shortest useful message, a lease renewal, including its gRPC prefix. Used to size the
+/// read-ahead queue, which has one slot for each such message that fits in an HTTP/2 stream window.
 const RENEWAL_MIN_BYTES: usize = 8;
 
-/// Memory that is charged for each queued message in addition to its bytes. It also covers h2's overhead for one buffered frame:
-/// once the queue is full, h2 can buffer one more frame for each queued message.
+/// Memory that is charged for each queued message in addition to its bytes. It also covers h2's overhead for
+/// one buffered frame: once the queue is full, h2 can buffer one more frame for each queued message.
 const WAITING_OVERHEAD_BYTES: usize = 640;
 
-/// Memory for queued request messages that is private to each stream, and covered by the stream's fixed reservation. A watch's
-/// requests fit in it, so a watch stream does not fail when other calls have used up the shared memory.
+/// Memory for queued request messages that is private to each stream, and covered by the stream's fixed
+/// reservation. A watch's requests fit in it, so a watch stream does not fail when other calls have used up
+/// the shared memory.
 const OWN_MAX_BYTES: usize = 3 * 1024;
 
-/// Time allowed for the rest of a stream message to arrive after its prefix. Under the default limits, the longest message takes
-/// 17 s at 1 Mbit/s.
+/// Time allowed for the rest of a stream message to arrive after its prefix. Under the default limits, the
+/// longest message takes 17 s at 1 Mbit/s.
 const ARRIVAL_TIMEOUT_MS: u64 = aspen_model::limits::HTTP_REQUEST_TIMEOUT_MS;
 
 struct Reader {
@@ -79,8 +82,8 @@ impl Reader {
         Self { body, rest: Bytes::new(), backlog: None, own: Arc::new(Semaphore::new(OWN_MAX_BYTES)) }
     }
 
-    /// Reads the next message and decompresses it if needed. Returns `None` at the end of the body. The returned bytes hold
-    /// their memory reservation until they are dropped.
+    /// Reads the next message and decompresses it if needed. Returns `None` at the end of the body. The
+    /// returned bytes hold their memory reservation until they are dropped.
     async fn next(&mut self, etcd: &Etcd, sender: &Credentials) -> Result<Option<Bytes>, Refusal> {
         if !self.fill(PREFIX_BYTES).await? {
             return if self.rest.is_empty() { Ok(None) } else { Err(cut_off()) };
@@ -97,8 +100,8 @@ impl Reader {
         {
             return Err(cut_off());
         }
-        // Copy the message, because a slice would keep the connection's read buffer alive. After a long message, also copy the
-        // remaining bytes, which would keep that message's buffer alive.
+        // Copy the message, because a slice would keep the connection's read buffer alive. After a long
+        // message, also copy the remaining bytes, which would keep that message's buffer alive.
         let framed = Bytes::copy_from_slice(&self.rest.split_to(bytes));
         let has_cleared_backlog = self.rest.is_empty() && self.backlog.take().is_some();
         if bytes > SHORT_MAX_BYTES || has_cleared_backlog {
@@ -133,9 +136,9 @@ impl Reader {
         Ok(Either::Right(etcd.open.charge(&sender.connection, Priority::Call, bytes)?))
     }
 
-    /// Waits for the stream's private memory. Meanwhile the body is read into `rest`, where messages take far less
-    /// memory than in h2's buffers. Returns `None` after a timeout, or if `rest` outgrows a stream window or the node's
-    /// memory.
+    /// Waits for the stream's private memory. Meanwhile the body is read into `rest`, where messages take far
+    /// less memory than in h2's buffers. Returns `None` after a timeout, or if `rest` outgrows a stream
+    /// window or the node's memory.
     async fn await_own(
         &mut self,
         etcd: &Etcd,
@@ -165,7 +168,8 @@ impl Reader {
         if self.rest.len() > etcd.api.memory.stream_window_bytes {
             return false;
         }
-        // A buffer that grows can have twice the capacity that it uses, and does not shrink while it is consumed.
+        // A buffer that grows can have twice the capacity that it uses, and does not shrink while it is
+        // consumed.
         let bytes = 2 * self.rest.len();
         if self.backlog.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
             drop(self.backlog.take());

@@ -1,7 +1,8 @@
 //! Defines `Method`, which holds the handler of one etcd RPC, and the functions that run such a handler.
 //!
-//! Each handler is written for typed messages, but is stored as a function from encoded requests to encoded responses. The code
-//! for gRPC and for the JSON gateway is therefore compiled once, and not once for each method.
+//! Each handler is written for typed messages, but is stored as a function from encoded requests to encoded
+//! responses. The code for gRPC and for the JSON gateway is therefore compiled once, and not once for each
+//! method.
 
 use aspen_model::{ReplyShare, response_op};
 use aspen_service::read::answer::Answer;
@@ -22,7 +23,8 @@ use crate::refusal::Refusal;
 /// Maximum number of attempts at a request. It is retried if users or roles change while it runs.
 const OUTDATED_MAX_COUNT: usize = 3;
 
-/// The request types of unary methods that never write. A unary method that is not listed is assumed to write.
+/// The request types of unary methods that never write. A unary method that is not listed is assumed to
+/// write.
 const READS: [&str; 15] = [
     "etcdserverpb.RangeRequest",
     "etcdserverpb.LeaseTimeToLiveRequest",
@@ -50,7 +52,8 @@ pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
 /// The response of a unary method.
 pub(super) enum Answered {
     Whole(Framed, ReplyShare),
-    /// A long response that is sent as one message. Its key-value pairs are read from the store while it is sent.
+    /// A long response that is sent as one message. Its key-value pairs are read from the store while it is
+    /// sent.
     Long(Box<Answer>),
     /// A response that is sent as several messages, each with a chunk of the keys. Used by `RangeStream`.
     Chunked(Box<Answer>),
@@ -74,9 +77,9 @@ pub(super) enum Handler {
 }
 
 impl Method {
-    /// Chooses the gRPC code for a request that was refused for lack of memory. If this method may write, the code becomes
-    /// `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would not tell the client that nothing was written. Other refusals are
-    /// returned unchanged.
+    /// Chooses the gRPC code for a request that was refused for lack of memory. If this method may write, the
+    /// code becomes `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would not tell the client that nothing was
+    /// written. Other refusals are returned unchanged.
     pub(super) fn refusal(&self, refusal: Refusal) -> Refusal {
         let may_write = matches!(self.handler, Handler::Unary(_)) && !READS.contains(&self.request.as_str());
         if may_write { refusal.of_write() } else { refusal }
@@ -98,8 +101,9 @@ impl From<Answer> for Answered {
     }
 }
 
-/// Identifies the sender and runs `call`. If the call fails because users or roles changed while it ran, fetches the current
-/// permissions from the leader and retries, for up to `OUTDATED_MAX_COUNT` attempts in total.
+/// Identifies the sender and runs `call`. If the call fails because users or roles changed while it ran,
+/// fetches the current permissions from the leader and retries, for up to `OUTDATED_MAX_COUNT` attempts in
+/// total.
 pub(crate) async fn run<Q: Clone, A, R>(
     etcd: &Etcd,
     sender: &Credentials,

@@ -1,6 +1,7 @@
 //! Frames the responses of a streaming call as gRPC.
 //!
-//! tonic is not used for this, because it needs each message in one buffer, and a watch response can be gigabytes long.
+//! tonic is not used for this, because it needs each message in one buffer, and a watch response can be
+//! gigabytes long.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll, ready};
@@ -19,8 +20,8 @@ use super::grpc_message;
 use super::long_watch_response::LongResponse;
 use crate::Shared;
 
-/// Responses that are ready together are sent in one batch. A batch is full at 1/N of the HTTP/2 stream window, where N is this
-/// number. A stream whose client has stopped reading keeps one such batch in memory.
+/// Responses that are ready together are sent in one batch. A batch is full at 1/N of the HTTP/2 stream
+/// window, where N is this number. A stream whose client has stopped reading keeps one such batch in memory.
 const BATCH_DIVISOR: usize = 16;
 
 /// One response message of a stream, before it is framed for gRPC or converted to JSON.
@@ -30,7 +31,8 @@ pub(super) enum Outgoing {
     Long(Box<LongResponse>),
 }
 
-/// Builds the HTTP response of a streaming gRPC call. Its body carries `responses`, and ends with trailers that have the gRPC status.
+/// Builds the HTTP response of a streaming gRPC call. Its body carries `responses`, and ends with trailers
+/// that have the gRPC status.
 pub(super) fn grpc_response(shared: &Shared, responses: Messages<Outgoing>) -> Response {
     let batch_max_bytes = shared.api.memory.stream_window_bytes / BATCH_DIVISOR;
     let mut frames = Frames::Open { responses, long: None };

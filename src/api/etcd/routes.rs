@@ -24,12 +24,13 @@ use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::{EndedLogin, Kind};
 use crate::refusal::Refusal;
 
-/// Longest response that needs no memory reservation, for methods added with `Methods::unary`. For a longer one, memory is
-/// reserved after the handler has run, and the call fails if there is none. That is safe because only reads, such as listing all
-/// leases, have such long responses.
+/// Longest response that needs no memory reservation, for methods added with `Methods::unary`. For a longer
+/// one, memory is reserved after the handler has run, and the call fails if there is none. That is safe
+/// because only reads, such as listing all leases, have such long responses.
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
-/// A protobuf message type that can be the request or response of an etcd method, over gRPC and the JSON gateway.
+/// A protobuf message type that can be the request or response of an etcd method, over gRPC and the JSON
+/// gateway.
 pub(super) trait EtcdMessage: Message + Name + Default + Send + 'static {}
 
 impl<M: Message + Name + Default + Send + 'static> EtcdMessage for M {}
@@ -52,8 +53,8 @@ impl Route {
         self.method.kind
     }
 
-    /// Chooses the gRPC code for a request that was refused for lack of memory: `RESOURCE_EXHAUSTED` if this route's method may
-    /// write. Other refusals are returned unchanged.
+    /// Chooses the gRPC code for a request that was refused for lack of memory: `RESOURCE_EXHAUSTED` if this
+    /// route's method may write. Other refusals are returned unchanged.
     pub(crate) fn refusal(&self, refusal: Refusal) -> Refusal {
         self.method.refusal(refusal)
     }
@@ -62,7 +63,8 @@ impl Route {
         let method = &self.method;
         let is_anonymous = matches!(method.kind, Kind::LogsIn | Kind::Probes);
         let has_ended_login = request.extensions().get::<EndedLogin>().is_some();
-        // Box the futures of all calls except unary gRPC. Otherwise they would enlarge this function's future for every put and get.
+        // Box the futures of all calls except unary gRPC. Otherwise they would enlarge this function's future
+        // for every put and get.
         match (self.encoding, &method.handler) {
             (Encoding::Grpc, _) if has_ended_login => ended_login::grpc(&etcd, sender, request.into_body()),
             (Encoding::Json, _) if has_ended_login => {
@@ -83,8 +85,8 @@ impl Route {
     }
 }
 
-/// The routing table, which maps URL paths to routes. Clients cannot insert entries to cause collisions, so it uses a fast hash
-/// instead of SipHash.
+/// The routing table, which maps URL paths to routes. Clients cannot insert entries to cause collisions, so
+/// it uses a fast hash instead of SipHash.
 #[derive(Default)]
 pub(crate) struct Methods(HashMap<String, Route, foldhash::fast::RandomState>);
 
@@ -110,7 +112,8 @@ impl Methods {
         self.unary_as(Kind::Usual, name, paths, call)
     }
 
-    /// Adds a method with one request and one short response. `kind` decides its timeout, and whether it needs credentials.
+    /// Adds a method with one request and one short response. `kind` decides its timeout, and whether it
+    /// needs credentials.
     pub(super) fn unary_as<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         kind: Kind,
@@ -137,7 +140,8 @@ impl Methods {
         self.add(name, paths, method::<Q, A>(kind, Handler::Unary(Box::new(call))))
     }
 
-    /// Adds a unary method whose response contains keys, and so may have any size. `A` is the response's protobuf type.
+    /// Adds a unary method whose response contains keys, and so may have any size. `A` is the response's
+    /// protobuf type.
     pub(super) fn keys<Q: EtcdMessage, A: EtcdMessage, R, T: Into<Answered>>(
         self,
         name: &str,
@@ -215,8 +219,8 @@ fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
     }
 }
 
-/// How prost's error for a message that is nested too deeply ends. prost does not expose the kind of an error, so this
-/// text must stay the same as prost's.
+/// How prost's error for a message that is nested too deeply ends. prost does not expose the kind of an
+/// error, so this text must stay the same as prost's.
 const PROST_TOO_DEEP: &str = "recursion limit reached";
 
 fn decode<M: EtcdMessage>(message: Bytes) -> Result<M, Refusal> {

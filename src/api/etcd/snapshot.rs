@@ -1,4 +1,5 @@
-//! Serves `etcdctl snapshot save`: streams the state as an etcd database file, followed by that file's SHA-256.
+//! Serves `etcdctl snapshot save`: streams the state as an etcd database file, followed by that file's
+//! SHA-256.
 
 use std::sync::atomic::Ordering;
 
@@ -51,14 +52,15 @@ pub(super) async fn snapshot(
         };
         let chunk = chunk.map_err(|error| Status::unavailable(error.to_string()))?;
         hash.update(&chunk);
-        // The snapshot's total length is unknown, so `remaining_bytes` counts only the hash that follows the last chunk.
+        // The snapshot's total length is unknown, so `remaining_bytes` counts only the hash that follows the
+        // last chunk.
         Ok(Some((response(chunk, Sha256::output_size() as u64), Some((chunks, hash)))))
     });
     Ok(blobs.boxed())
 }
 
-/// Logs how authentication would differ in an etcd that is restored from this node's snapshot. The warnings go to the log and
-/// not to the client, because `etcdctl` prints a server's errors but no warnings.
+/// Logs how authentication would differ in an etcd that is restored from this node's snapshot. The warnings
+/// go to the log and not to the client, because `etcdctl` prints a server's errors but no warnings.
 fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
     let reader = etcd.service()?.replica.reader();
     let access = &etcd.api.access;

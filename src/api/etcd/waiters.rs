@@ -1,8 +1,8 @@
-//! The wait queues behind locks and elections. Each client writes a key under the lock's or election's name. The client with the
-//! oldest key holds the lock, or is the leader.
+//! The wait queues behind locks and elections. Each client writes a key under the lock's or election's name.
+//! The client with the oldest key holds the lock, or is the leader.
 //!
-//! etcd's client libraries implement the same queues themselves, so the keys here have the same format: the name, a slash, and
-//! the lease ID in hexadecimal.
+//! etcd's client libraries implement the same queues themselves, so the keys here have the same format: the
+//! name, a slash, and the lease ID in hexadecimal.
 
 use std::time::Duration;
 
@@ -32,15 +32,15 @@ pub(super) struct QueueEntry {
     pub(super) created: i64,
 }
 
-/// A guard that deletes a waiting client's queue key when it is dropped, if `is_due` is set. If a request ended early and left
-/// its key behind, that key would block all later waiters.
+/// A guard that deletes a waiting client's queue key when it is dropped, if `is_due` is set. If a request
+/// ended early and left its key behind, that key would block all later waiters.
 struct KeyCleanup {
     etcd: Etcd,
     leave: TxnRequest,
     /// Whether dropping this guard deletes the key.
     is_due: bool,
-    /// The memory charge for the waiting client. If this guard deletes the key, the charge is held until the deletion is done,
-    /// which can be after the call has ended.
+    /// The memory charge for the waiting client. If this guard deletes the key, the charge is held until the
+    /// deletion is done, which can be after the call has ended.
     charge: Option<Charge>,
 }
 
@@ -55,8 +55,8 @@ impl Drop for KeyCleanup {
         tokio::spawn(async move {
             let _charge = charge;
             let Ok(service) = etcd.service() else { return };
-            // Delete the key without a permission check, because the client may have lost its permissions while it waited.
-            // Retrying is safe, because a second deletion changes nothing.
+            // Delete the key without a permission check, because the client may have lost its permissions
+            // while it waited. Retrying is safe, because a second deletion changes nothing.
             while service.kv.write(Request::new(leave.clone())).await.is_err() {
                 tokio::select! {
                     () = etcd.api.stopping.cancelled() => return,
@@ -83,9 +83,9 @@ fn delete_if(compare: Compare) -> TxnRequest {
 }
 
 impl Etcd {
-    /// Adds the client's key to the queue of the lock or election `name`, and waits until that key is the oldest. A client that
-    /// is already queued with the same lease keeps its place. Permissions are checked again each time the queue is read, because
-    /// users and roles may change during the wait.
+    /// Adds the client's key to the queue of the lock or election `name`, and waits until that key is the
+    /// oldest. A client that is already queued with the same lease keeps its place. Permissions are checked
+    /// again each time the queue is read, because users and roles may change during the wait.
     pub(super) async fn queue(
         &self,
         caller: &Caller,
@@ -95,8 +95,8 @@ impl Etcd {
     ) -> Result<QueueEntry, Refusal> {
         let credentials = caller.credentials();
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
-        // Write the key in a separate task, which keeps running if the client disconnects. The put may still succeed in that
-        // case, and the task's `KeyCleanup` then deletes the key again.
+        // Write the key in a separate task, which keeps running if the client disconnects. The put may still
+        // succeed in that case, and the task's `KeyCleanup` then deletes the key again.
         let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
         let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
         let (entry, mut cleanup) = entered?;
@@ -127,8 +127,9 @@ impl Etcd {
 
     /// Adds a client to a queue by writing its key. If the key exists already, the client keeps its place.
     ///
-    /// If the outcome of the put is unknown, the key may stay in the queue, as in etcd. Deleting it would be unsafe, because an
-    /// earlier call or a retry with the same lease may hold the lock through that same key.
+    /// If the outcome of the put is unknown, the key may stay in the queue, as in etcd. Deleting it would be
+    /// unsafe, because an earlier call or a retry with the same lease may hold the lock through that same
+    /// key.
     async fn enter(
         self,
         credentials: Credentials,
@@ -143,11 +144,11 @@ impl Etcd {
         let entered = run(&self, &credentials, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
-        // Make the cleanup delete the key only if this put is still its last write. A later write means that another request has
-        // taken the key over.
+        // Make the cleanup delete the key only if this put is still its last write. A later write means that
+        // another request has taken the key over.
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
-        // A key that existed before this put may already hold the lock, so it must not be cleaned up yet. `queue` enables the
-        // cleanup once it sees that an older key holds the lock.
+        // A key that existed before this put may already hold the lock, so it must not be cleaned up yet.
+        // `queue` enables the cleanup once it sees that an older key holds the lock.
         let is_due = entered.prev_kv.is_none();
         let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge };
         Ok((QueueEntry { key, created }, cleanup))
@@ -165,8 +166,8 @@ impl Etcd {
         loop {
             let news = stopping.run_until_cancelled(changes.next()).await;
             match news.ok_or_else(Refusal::stopping)?? {
-                // After a compaction, the key may or may not have been deleted. Return anyway: the caller finds out when it
-                // reads the queue again.
+                // After a compaction, the key may or may not have been deleted. Return anyway: the caller
+                // finds out when it reads the queue again.
                 Notification::Changes { .. }
                 | Notification::Large { .. }
                 | Notification::Compacted { .. } => return Ok(()),
@@ -175,15 +176,15 @@ impl Etcd {
         }
     }
 
-    /// Deletes a client's key from its lock or election queue, but only if it is still the key that was created at
-    /// `entry.created`. Returns the resulting revision.
+    /// Deletes a client's key from its lock or election queue, but only if it is still the key that was
+    /// created at `entry.created`. Returns the resulting revision.
     pub(super) async fn leave(&self, caller: &Caller, entry: &QueueEntry) -> Result<i64, Refusal> {
         let leave = delete_if(is_created_at(&entry.key, entry.created));
         Ok(self.write(caller, leave).await?.revision)
     }
 
-    /// Reads the oldest key in the queue of the lock or election `name`. That key belongs to the lock's holder or the election's
-    /// leader. Returns the key, if there is one, and the revision of the read.
+    /// Reads the oldest key in the queue of the lock or election `name`. That key belongs to the lock's
+    /// holder or the election's leader. Returns the key, if there is one, and the revision of the read.
     pub(super) async fn first(
         &self,
         caller: &Caller,

@@ -1,7 +1,7 @@
 //! Serves etcd's Watch service, in which one stream carries many watches.
 //!
-//! Responses are built only as the client reads them. So a client that reads nothing costs only the memory of its queue of
-//! events, called an inbox ([`aspen_store::state::watch`]), and of one chunk of a response.
+//! Responses are built only as the client reads them. So a client that reads nothing costs only the memory of
+//! its queue of events, called an inbox ([`aspen_store::state::watch`]), and of one chunk of a response.
 //!
 //! # Invariants
 //! No other response is sent between the fragments of a revision, because clients join consecutive fragments.
@@ -34,26 +34,30 @@ use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
-/// Interval at which a stream checks which of its watches are idle and due for a progress notification. The check runs only if
-/// some watch has asked for those notifications.
+/// Interval at which a stream checks which of its watches are idle and due for a progress notification. The
+/// check runs only if some watch has asked for those notifications.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// A watch that has asked for progress notifications gets one after this many idle checks (one per second) without any response.
+/// A watch that has asked for progress notifications gets one after this many idle checks (one per second)
+/// without any response.
 const IDLE_MAX_COUNT: u32 = 5;
 
-/// The memory that is reserved for each watch, in addition to its key range. It covers the watch's entries in its stream, in the
-/// node's watch index and in an event queue.
+/// The memory that is reserved for each watch, in addition to its key range. It covers the watch's entries in
+/// its stream, in the node's watch index and in an event queue.
 const WATCH_BYTES: usize = 896;
 
-/// The longest response that gRPC can carry. A watch whose unfragmented response would be longer is cancelled.
+/// The longest response that gRPC can carry. A watch whose unfragmented response would be longer is
+/// cancelled.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// Maximum time that creating a watch waits for the leader to report its current revision, which takes one round trip. The
-/// leader is asked only if the watch starts later than the next revision that this node will apply.
+/// Maximum time that creating a watch waits for the leader to report its current revision, which takes one
+/// round trip. The leader is asked only if the watch starts later than the next revision that this node will
+/// apply.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
-/// After a stream has failed to get the leader's revision for a new watch, it does not ask again for this long. Clients resume
-/// their watches one by one, so each watch would otherwise wait for `CATCH_UP_WAIT_MS` in turn.
+/// After a stream has failed to get the leader's revision for a new watch, it does not ask again for this
+/// long. Clients resume their watches one by one, so each watch would otherwise wait for `CATCH_UP_WAIT_MS`
+/// in turn.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
 /// A request for a watch that waits for its memory.
@@ -65,17 +69,19 @@ struct Session {
     caller: Caller,
     requests: Messages<WatchRequest>,
     has_half_closed: bool,
-    /// While a new watch waits for memory, the open watches get their events. Later requests wait, because clients
-    /// match responses to requests by their order.
+    /// While a new watch waits for memory, the open watches get their events. Later requests wait, because
+    /// clients match responses to requests by their order.
     deferred: Option<Deferred>,
     changes: WatchStream,
     watches: BTreeMap<i64, Options>,
-    /// For each watch that wants progress notifications, by watch ID: the number of idle checks since its last response.
+    /// For each watch that wants progress notifications, by watch ID: the number of idle checks since its
+    /// last response.
     idle_counts: BTreeMap<i64, u32>,
     next_id: i64,
     ready: VecDeque<Outgoing>,
-    /// The large revision that is being sent in fragments, if any. Holds a response without events, which each fragment copies,
-    /// and the events still to send. The next fragments are built once `ready` is empty.
+    /// The large revision that is being sent in fragments, if any. Holds a response without events, which
+    /// each fragment copies, and the events still to send. The next fragments are built once `ready` is
+    /// empty.
     fragmented: Option<(WatchResponse, Chunks)>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
@@ -123,14 +129,16 @@ pub(super) fn refused_creation(header: Option<ResponseHeader>, cancel_reason: St
     WatchResponse { header, watch_id: -1, created: true, canceled: true, cancel_reason, ..Default::default() }
 }
 
-/// Formats a denial like Go's gRPC errors, because etcd's Go client parses the error back out of the cancel reason.
+/// Formats a denial like Go's gRPC errors, because etcd's Go client parses the error back out of the cancel
+/// reason.
 pub(super) fn cancel_reason(denied: Refusal) -> String {
     let denied = Status::from(denied);
     format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())
 }
 
 impl Session {
-    /// Returns the next response. Returns `None` once the client has closed its side of the stream and no watches are left.
+    /// Returns the next response. Returns `None` once the client has closed its side of the stream and no
+    /// watches are left.
     async fn next(&mut self) -> Result<Option<Outgoing>, Refusal> {
         loop {
             if let Some(response) = self.ready.pop_front() {
@@ -185,8 +193,8 @@ impl Session {
         Ok(())
     }
 
-    /// Creates a watch, or defers it if there is no memory. `charge` is the memory that a deferred watch has waited
-    /// for.
+    /// Creates a watch, or defers it if there is no memory. `charge` is the memory that a deferred watch has
+    /// waited for.
     async fn create(&mut self, create: WatchCreateRequest, charge: Option<Charge>) -> Result<(), Refusal> {
         // Copy the keys, because a slice would keep the whole request buffer alive as long as the watch.
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
@@ -205,8 +213,9 @@ impl Session {
         };
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
-        // This node may have forwarded a reply from the leader to a client before applying that reply's revision itself. The
-        // client has then seen that revision, so a watch without a start revision must begin after it.
+        // This node may have forwarded a reply from the leader to a client before applying that reply's
+        // revision itself. The client has then seen that revision, so a watch without a start revision must
+        // begin after it.
         let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
@@ -221,17 +230,17 @@ impl Session {
             .insert(watch_id, Options { range, has_fragments: create.fragment, _charge: charge, _open });
         self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
         let newest = self.changes.add(watch_id, watched, from);
-        // A client that reconnects before its first event resumes from this header's revision. So the header must not be older
-        // than the revision that the client has already reached.
+        // A client that reconnects before its first event resumes from this header's revision. So the header
+        // must not be older than the revision that the client has already reached.
         let header = self.etcd.header(newest.max(reached))?;
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
         let oldest = self.etcd.service()?.replica.reader().compacted_revision();
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
     }
 
-    /// Waits for the memory of a new watch. If none becomes free, the error ends the whole stream: the client then
-    /// resumes its watches on any member. Cancelling only this watch would make the client give it up, even if it was
-    /// resuming it.
+    /// Waits for the memory of a new watch. If none becomes free, the error ends the whole stream: the client
+    /// then resumes its watches on any member. Cancelling only this watch would make the client give it up,
+    /// even if it was resuming it.
     fn defer(&self, create: WatchCreateRequest, bytes: usize) -> Deferred {
         let etcd = self.etcd.clone();
         let connection = self.caller.credentials().connection.clone();
@@ -259,8 +268,8 @@ impl Session {
         Some(reason)
     }
 
-    /// Returns a watch ID that this stream has not assigned before. IDs are not reused, because a client can still cancel a
-    /// watch that the node has already ended, and would then cancel the newer watch instead.
+    /// Returns a watch ID that this stream has not assigned before. IDs are not reused, because a client can
+    /// still cancel a watch that the node has already ended, and would then cancel the newer watch instead.
     fn unused_id(&mut self) -> i64 {
         loop {
             let id = self.next_id;
@@ -271,11 +280,12 @@ impl Session {
         }
     }
 
-    /// Returns the newest revision that a client can have seen, given that it starts a watch at `from`. That is normally the
-    /// revision before `from`, or 0 without `from`.
+    /// Returns the newest revision that a client can have seen, given that it starts a watch at `from`. That
+    /// is normally the revision before `from`, or 0 without `from`.
     ///
-    /// If this node has not reached that revision, it asks the leader and caps the result at the leader's revision. The result
-    /// is not capped if the leader does not answer, or has failed to answer this stream in the last `CATCH_UP_RETRY_MS`.
+    /// If this node has not reached that revision, it asks the leader and caps the result at the leader's
+    /// revision. The result is not capped if the leader does not answer, or has failed to answer this stream
+    /// in the last `CATCH_UP_RETRY_MS`.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
@@ -297,7 +307,8 @@ impl Session {
         Ok(before)
     }
 
-    /// Removes the watch `response.watch_id`, and queues `response` with `canceled` set. Does nothing if that watch has already ended.
+    /// Removes the watch `response.watch_id`, and queues `response` with `canceled` set. Does nothing if that
+    /// watch has already ended.
     fn end(&mut self, response: WatchResponse) -> Result<(), Refusal> {
         if self.watches.remove(&response.watch_id).is_some() {
             self.idle_counts.remove(&response.watch_id);
@@ -333,8 +344,8 @@ impl Session {
         Ok(())
     }
 
-    /// Builds a response for `watch_id` at `revision`, without events. Also resets the watch's idle count, which postpones its
-    /// next progress notification.
+    /// Builds a response for `watch_id` at `revision`, without events. Also resets the watch's idle count,
+    /// which postpones its next progress notification.
     fn head(&mut self, watch_id: i64, revision: Revision) -> Result<WatchResponse, Refusal> {
         self.idle_counts.entry(watch_id).and_modify(|count| *count = 0);
         Ok(WatchResponse { header: self.etcd.header(revision)?, watch_id, ..Default::default() })
@@ -379,8 +390,8 @@ impl Session {
         }
     }
 
-    /// Reads the next chunk of a large revision's events, and queues it as fragments. The final fragment has no events if the
-    /// rest of the revision had none for this watch.
+    /// Reads the next chunk of a large revision's events, and queues it as fragments. The final fragment has
+    /// no events if the rest of the revision had none for this watch.
     async fn send_fragments(&mut self, head: WatchResponse, mut chunks: Chunks) -> Result<(), Refusal> {
         if chunks.is_done() {
             return Ok(());
@@ -391,15 +402,15 @@ impl Session {
         };
         let head = WatchResponse { fragment: !chunks.is_done(), ..head };
         self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from));
-        // `chunks` holds the memory reservation for the chunk just read. So keep it until that chunk's fragments are sent, even
-        // if no more chunks follow.
+        // `chunks` holds the memory reservation for the chunk just read. So keep it until that chunk's
+        // fragments are sent, even if no more chunks follow.
         self.fragmented = Some((head, chunks));
         Ok(())
     }
 
     fn check_leader(&self) -> Result<(), Refusal> {
-        // `leaderless_count` is from the last periodic poll, and the node may have found a leader since. So also check whether
-        // it has a leader now.
+        // `leaderless_count` is from the last periodic poll, and the node may have found a leader since. So
+        // also check whether it has a leader now.
         if self.caller.credentials().needs_leader
             && self.conditions.latest().leaderless_count >= LEADERLESS_MAX_COUNT
             && !self.etcd.service()?.replica.has_leader()
@@ -423,15 +434,17 @@ impl Session {
         progress.try_for_each(|(watch_id, revision)| self.send_progress(watch_id, revision))
     }
 
-    /// If users, roles or clients have changed, ends the watches whose keys the client may no longer read. Ends the whole stream
-    /// instead if the client is revoked, or if it must now log in, because a stream cannot change its token.
+    /// If users, roles or clients have changed, ends the watches whose keys the client may no longer read.
+    /// Ends the whole stream instead if the client is revoked, or if it must now log in, because a stream
+    /// cannot change its token.
     fn check_permissions(&mut self) -> Result<(), Refusal> {
         if self.etcd.ensure_current(&self.caller).is_ok() {
             return Ok(());
         }
         let current = self.etcd.caller(self.caller.credentials())?;
         match (&self.caller.who, &current.who) {
-            // Authentication was turned on. The status `UNAVAILABLE` makes etcd's clients log in and resume their watches.
+            // Authentication was turned on. The status `UNAVAILABLE` makes etcd's clients log in and resume
+            // their watches.
             (Who::Anyone, Who::Nobody(reason @ (AuthError::NoUser | AuthError::BadToken))) => {
                 let refusal = Status::from(Refusal::from(reason.clone()));
                 return Err(Status::unavailable(refusal.message()).into());

@@ -14,8 +14,8 @@ use crate::error::ApiError;
 /// Number of audit records that are returned if the request has no `limit`.
 const RECORDS_DEFAULT_COUNT: usize = 100;
 
-/// Time that a request waits for this node to catch up with the leader. After that the node answers from its own state, because
-/// the audit log is needed most when the cluster has no quorum.
+/// Time that a request waits for this node to catch up with the leader. After that the node answers from its
+/// own state, because the audit log is needed most when the cluster has no quorum.
 const QUORUM_WAIT_MS: u64 = 2_000;
 
 #[derive(serde::Deserialize)]

@@ -38,24 +38,24 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::middleware::stream_end::until;
 
-/// Maximum time that a status request spends searching the audit log for the last backup. If a slow disk makes the search take
-/// longer, the status shows the result of the previous search.
+/// Maximum time that a status request spends searching the audit log for the last backup. If a slow disk
+/// makes the search take longer, the status shows the result of the previous search.
 const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
 pub(crate) struct Query {
-    /// The backup format version that the client asks for. The default is 1, because `aspen backup` of release 0.1.1 omits this
-    /// parameter and can read only format 1.
+    /// The backup format version that the client asks for. The default is 1, because `aspen backup` of
+    /// release 0.1.1 omits this parameter and can read only format 1.
     format: Option<u32>,
-    /// The newest backup format version that the client can read. The node may choose it instead of `format`. Nodes on release
-    /// 0.1.3 ignore this parameter.
+    /// The newest backup format version that the client can read. The node may choose it instead of `format`.
+    /// Nodes on release 0.1.3 ignore this parameter.
     max_format: Option<u32>,
 }
 
 /// Chooses a backup's format version: the newest one up to `max_format`, but at least `format`.
 ///
-/// Before cluster version 5, `max_format` cannot raise the result above `PLAIN_VERSION`, because a member could still be
-/// downgraded to a release that cannot read newer formats.
+/// Before cluster version 5, `max_format` cannot raise the result above `PLAIN_VERSION`, because a member
+/// could still be downgraded to a release that cannot read newer formats.
 fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
     if !(1..=VERSION).contains(&format) {
         return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
@@ -65,8 +65,8 @@ fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Resul
     Ok(max_format.map_or(format, |max_format| max_format.min(newest).max(format)))
 }
 
-/// Streams a backup while it is made. The response begins as soon as the backup does. After that, each chunk has a
-/// timeout, but the whole backup has none.
+/// Streams a backup while it is made. The response begins as soon as the backup does. After that, each chunk
+/// has a timeout, but the whole backup has none.
 pub(crate) async fn backup(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -87,8 +87,8 @@ pub(crate) struct At {
     max_format: Option<u32>,
 }
 
-/// Streams a backup of the state at an earlier revision. This is a separate route and not a parameter of `/backup`, because
-/// older nodes would ignore the parameter and send the current state.
+/// Streams a backup of the state at an earlier revision. This is a separate route and not a parameter of
+/// `/backup`, because older nodes would ignore the parameter and send the current state.
 pub(crate) async fn backup_at(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -118,8 +118,9 @@ fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, chunks: Back
     let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
     let kind = [(header::CONTENT_TYPE, "application/octet-stream")];
     let chunks = until(chunks, revoked);
-    // An error during the backup is reported in a trailer only if the client has asked for that trailer by name. Other clients
-    // must see the connection fail. The header `TE` alone is not enough, because browsers send it but ignore trailers.
+    // An error during the backup is reported in a trailer only if the client has asked for that trailer by
+    // name. Other clients must see the connection fail. The header `TE` alone is not enough, because browsers
+    // send it but ignore trailers.
     if !headers.contains_key(header::TE) || !headers.contains_key(BackupBody::ERROR_TRAILER) {
         return (kind, Body::from_stream(chunks)).into_response();
     }
@@ -134,8 +135,8 @@ fn error_trailer(error: io::Error) -> io::Result<Frame<Bytes>> {
     Ok(Frame::trailers(trailers))
 }
 
-/// Handles a client's report that it has stored a backup, and records that in the audit log. Only the client can know whether
-/// the backup reached its destination.
+/// Handles a client's report that it has stored a backup, and records that in the audit log. Only the client
+/// can know whether the backup reached its destination.
 pub(crate) async fn stored(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -147,13 +148,13 @@ pub(crate) async fn stored(
 
 #[derive(serde::Deserialize)]
 pub(crate) struct CatalogQuery {
-    /// The checksum of the catalog (leases, users, roles and clients) that the client already has. If the catalog is unchanged,
-    /// it is not sent again.
+    /// The checksum of the catalog (leases, users, roles and clients) that the client already has. If the
+    /// catalog is unchanged, it is not sent again.
     known: Option<u32>,
 }
 
-/// Sends the backup catalog: the leases, users, roles and clients. A continuous backup needs this route, because its watch
-/// reports only changes of keys.
+/// Sends the backup catalog: the leases, users, roles and clients. A continuous backup needs this route,
+/// because its watch reports only changes of keys.
 pub(crate) async fn catalog(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -167,16 +168,17 @@ pub(crate) async fn catalog(
     Ok(Json(form))
 }
 
-/// Handles a progress report from the process that writes a continuous backup. Records the newest time that can be restored from
-/// that backup, and passes it on to the other members.
+/// Handles a progress report from the process that writes a continuous backup. Records the newest time that
+/// can be restored from that backup, and passes it on to the other members.
 pub(crate) async fn progress(
     State(shared): State<Arc<Shared>>,
     body: JsonBody<ChainProgressForm>,
 ) -> Json<ChainProgressForm> {
     if let Some(service) = &shared.api.service {
         let now_ms = service.past.now_ms().await.unwrap_or_else(|_| shared.api.access.now_ms());
-        // The restorable time is `now_ms` minus `behind_ms`. A reported `behind_ms` of `u32::MAX` means that nothing can be
-        // restored from the backup. Replace it with `now_ms`, so that the restorable time is 0.
+        // The restorable time is `now_ms` minus `behind_ms`. A reported `behind_ms` of `u32::MAX` means that
+        // nothing can be restored from the backup. Replace it with `now_ms`, so that the restorable time
+        // is 0.
         let behind_ms = if body.value.behind_ms == u32::MAX { now_ms } else { body.value.behind_ms.into() };
         service.replica.chain.note(now_ms, behind_ms);
         shared.api.agents.share_chain_progress().await;
@@ -184,8 +186,8 @@ pub(crate) async fn progress(
     Json(body.value)
 }
 
-/// Reports how recent the cluster's backups are. Returns `None` if the node has no cluster yet, or runs the hiqlite backend.
-/// This needs no leader, and takes less than a second.
+/// Reports how recent the cluster's backups are. Returns `None` if the node has no cluster yet, or runs the
+/// hiqlite backend. This needs no leader, and takes less than a second.
 pub(super) async fn status(shared: &Shared) -> Option<BackupStatus> {
     let service = shared.api.service.as_ref().filter(|_| shared.api.cluster.status().cluster_id.is_some())?;
     let search =
@@ -196,8 +198,8 @@ pub(super) async fn status(shared: &Shared) -> Option<BackupStatus> {
     Some(BackupStatus::new(shared.api.access.now_ms(), last_backup_ms, restorable_ms))
 }
 
-/// Runs one step of a restore, such as beginning it, writing a chunk of the backup, or committing. The client sends each step as
-/// a separate request.
+/// Runs one step of a restore, such as beginning it, writing a chunk of the backup, or committing. The client
+/// sends each step as a separate request.
 pub(crate) async fn restore(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -206,22 +208,22 @@ pub(crate) async fn restore(
     shared.large_calls.run(run_step(shared.clone(), audit, body)).await?
 }
 
-/// Counts the list elements in a restore request's base64-encoded protobuf, so that memory can be reserved to decode them. Only
-/// the `catalog` and `mirror` fields are counted. Fails if there are too many elements.
+/// Counts the list elements in a restore request's base64-encoded protobuf, so that memory can be reserved to
+/// decode them. Only the `catalog` and `mirror` fields are counted. Fails if there are too many elements.
 fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
     let catalog = form.catalog.iter().map(|catalog| (BackupCatalog::full_name(), &catalog.part));
     let mirror = form.mirror.iter().map(|mirror| (RestoreMirror::full_name(), &mirror.changes));
     let counts = catalog
         .chain(mirror)
         .map(|(name, text)| Shape::of(&name).count(&BASE64.decode(text.as_bytes()).unwrap_or_default()));
-    // A mirror step copies the changes of one revision, which may be a range delete. So the limit is the number of keys that the
-    // largest delete can remove.
+    // A mirror step copies the changes of one revision, which may be a range delete. So the limit is the
+    // number of keys that the largest delete can remove.
     let (ops, max_ops) = (counts.sum(), limits::DELETE_CEILING_KEYS);
     if ops > max_ops { Err(KvError::TooManyOps { ops, max_ops }) } else { Ok(ops) }
 }
 
-/// Refuses to commit a restore that has lost its catalog, and so would expose keys that authentication protected. This
-/// check precedes the log, because members of every release must apply a logged commit alike.
+/// Refuses to commit a restore that has lost its catalog, and so would expose keys that authentication
+/// protected. This check precedes the log, because members of every release must apply a logged commit alike.
 async fn ensure_auth_is_staged(shared: &Shared, id: RestoreId) -> Result<(), ApiError> {
     let Some(service) = &shared.api.service else { return Ok(()) };
     service.state.catch_up().await?;
@@ -261,8 +263,9 @@ async fn run_step(
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
         Some(Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_)) | None => None,
     };
-    // If the chunk's rows are in the backup format of release 0.1.0, mark the request as needing cluster version 2. Members that
-    // support only version 1 cannot apply such rows, so the chunk must not enter their log.
+    // If the chunk's rows are in the backup format of release 0.1.0, mark the request as needing cluster
+    // version 2. Members that support only version 1 cannot apply such rows, so the chunk must not enter
+    // their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
     let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
     let WriteReply { reply, .. } = match described {

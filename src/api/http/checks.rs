@@ -1,9 +1,9 @@
 //! Serves etcd's named health checks under `/livez` and `/readyz`, in etcd's text format.
 //!
 //! # Invariants
-//! The checks need no token, so a failure reveals only the node's state or an error code. At most [`READS_MAX_COUNT`] checks
-//! wait for a read at a time. All checks of one request use the same snapshot of the node's status, because its state could
-//! change between two checks.
+//! The checks need no token, so a failure reveals only the node's state or an error code. At most
+//! [`READS_MAX_COUNT`] checks wait for a read at a time. All checks of one request use the same snapshot of
+//! the node's status, because its state could change between two checks.
 
 use std::sync::atomic::Ordering;
 
@@ -14,15 +14,15 @@ use axum::response::{IntoResponse, Response};
 use crate::Shared;
 use crate::error::ApiError;
 
-/// Maximum number of health checks that may wait for a read of the store at the same time. A check beyond this limit does not
-/// read, and passes or fails as the last read did.
+/// Maximum number of health checks that may wait for a read of the store at the same time. A check beyond
+/// this limit does not read, and passes or fails as the last read did.
 pub(crate) const READS_MAX_COUNT: usize = 64;
 
 /// One of the named health checks that etcd serves under `/livez` and `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// The liveness check, which reads a key from this node's own store. It passes without reading if the node is in a state
-    /// that a restart would not fix, such as having no leader.
+    /// The liveness check, which reads a key from this node's own store. It passes without reading if the
+    /// node is in a state that a restart would not fix, such as having no leader.
     LiveRead,
     DataCorruption,
     SerializableRead,
@@ -71,7 +71,8 @@ impl Check {
         };
         let request = RangeRequest { serializable, keys_only: true, ..RangeRequest::get("health") };
         let read = shared.api.kv.read(request).await;
-        // The node is still catching up after its start. Only the liveness check passes, because another restart would not help.
+        // The node is still catching up after its start. Only the liveness check passes, because another
+        // restart would not help.
         if matches!(read, Err(KvError::Recovering)) {
             return if matches!(self, Self::LiveRead) { Ok(()) } else { Err(Recovering.as_str()) };
         }
@@ -80,16 +81,16 @@ impl Check {
     }
 }
 
-/// Runs `checks` and returns their results, if the URL has the query parameter `verbose` or `exclude`. Skips the checks that
-/// `exclude` names. Returns `None` if the URL has neither parameter.
+/// Runs `checks` and returns their results, if the URL has the query parameter `verbose` or `exclude`. Skips
+/// the checks that `exclude` names. Returns `None` if the URL has neither parameter.
 pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -> Option<Response> {
     let excluded: Vec<&str> = values(uri, "exclude").collect();
     if excluded.is_empty() && values(uri, "verbose").next().is_none() {
         return None;
     }
     let status = shared.api.cluster.status();
-    // Apply the check `NonLearner` only to a learner that waits to become a voter. A permanent learner serves all requests, so
-    // it is ready.
+    // Apply the check `NonLearner` only to a learner that waits to become a voter. A permanent learner serves
+    // all requests, so it is ready.
     let awaits_vote = status.state == NodeState::Serving && shared.api.cluster.awaits_vote();
     let is_wanted =
         |check: &&Check| (awaits_vote || **check != Check::NonLearner) && !excluded.contains(&check.name());
@@ -97,7 +98,8 @@ pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -
     Some(answer(shared, &status, &wanted, uri).await)
 }
 
-/// Runs the check called `name` and returns its result. Responds with an "unknown path" error if `checks` has no such check.
+/// Runs the check called `name` and returns its result. Responds with an "unknown path" error if `checks` has
+/// no such check.
 pub(crate) async fn one(shared: &Shared, checks: &[Check], name: &str, uri: &Uri) -> Response {
     match checks.iter().find(|check| check.name() == name) {
         Some(check) => answer(shared, &shared.api.cluster.status(), &[*check], uri).await,

@@ -1,5 +1,5 @@
-//! The HTTP handlers that add, list and revoke clients. A client is a named identity with permissions, which authenticates with
-//! a public key or a token.
+//! The HTTP handlers that add, list and revoke clients. A client is a named identity with permissions, which
+//! authenticates with a public key or a token.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ use crate::auth::audit::{Audit, describe};
 use crate::error::ApiError;
 use aspen_access::generate_client_token;
 
-/// Default lifetime of the ticket with which a new client registers its public key. It is long enough to carry the ticket to
-/// another machine.
+/// Default lifetime of the ticket with which a new client registers its public key. It is long enough to
+/// carry the ticket to another machine.
 const TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 
 pub(crate) async fn add(
@@ -82,8 +82,8 @@ pub(crate) async fn revoke(
         .find(|client| client.name == name)
         .map(|client| client.public_key.clone());
     let revoked = change(&shared, audit, Change::RevokeClient(ClientRevocation { name: name.clone() })).await;
-    // Report an error if this node's settings also declare the client. This node keeps admitting such a client, even after the
-    // cluster has revoked it.
+    // Report an error if this node's settings also declare the client. This node keeps admitting such a
+    // client, even after the cluster has revoked it.
     let unconfigured =
         ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref());
     match (revoked, unconfigured) {

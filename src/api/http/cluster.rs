@@ -32,7 +32,8 @@ pub(crate) async fn init(
     Ok(Json(audit.run("init", "", shared.api.cluster.init()).await?))
 }
 
-/// Adds a node to the cluster as a learner. The request body has the node's ticket, a string with its key and addresses.
+/// Adds a node to the cluster as a learner. The request body has the node's ticket, a string with its key and
+/// addresses.
 pub(crate) async fn add_learner(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -42,7 +43,8 @@ pub(crate) async fn add_learner(
     Ok(Json(audit.run("member add-learner", &name(&peer), shared.api.cluster.add_learner(peer)).await?))
 }
 
-/// Issues a ticket with which new nodes can join the cluster. The request body sets its lifetime and its number of uses.
+/// Issues a ticket with which new nodes can join the cluster. The request body sets its lifetime and its
+/// number of uses.
 pub(crate) async fn new_ticket(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -77,7 +79,8 @@ pub(crate) async fn revoke_ticket(
     Ok(Json(RevokedForm { revoked }))
 }
 
-/// Replaces a member with a new node. The request body has the old member's ID and the new node's ticket (its key and addresses).
+/// Replaces a member with a new node. The request body has the old member's ID and the new node's ticket (its
+/// key and addresses).
 pub(crate) async fn replace_member(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -104,7 +107,8 @@ pub(crate) async fn transfer_leader(
     Ok(Json(LeaderForm { leader }))
 }
 
-/// Finalizes an upgrade. Afterwards, members can no longer go back to the older release. The request body, if any, is ignored.
+/// Finalizes an upgrade. Afterwards, members can no longer go back to the older release. The request body, if
+/// any, is ignored.
 pub(crate) async fn finalize_upgrade(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -112,15 +116,16 @@ pub(crate) async fn finalize_upgrade(
     Ok(Json(audit.run("upgrade finalize", "", shared.api.cluster.finalize_upgrade()).await?))
 }
 
-/// Changes the membership: sets the voters, promotes learners or removes members. Refuses a request that asks for none of these.
+/// Changes the membership: sets the voters, promotes learners or removes members. Refuses a request that asks
+/// for none of these.
 pub(crate) async fn change_membership(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
     body: JsonBody<ChangeMembershipForm>,
 ) -> Result<Json<MembershipChanged>, ApiError> {
     let change = MembershipChange::from(body.value);
-    // Refuse an empty set of voters, because such a cluster could never recover. Also refuse an empty change, which is most
-    // likely the caller's mistake.
+    // Refuse an empty set of voters, because such a cluster could never recover. Also refuse an empty change,
+    // which is most likely the caller's mistake.
     if change.voters.as_ref().is_some_and(BTreeSet::is_empty) {
         return Err(ClusterError::NoVoters.into());
     }

@@ -1,4 +1,5 @@
-//! Extractors for a URL's path and query parameters. They refuse an invalid parameter in the API's usual JSON error format.
+//! Extractors for a URL's path and query parameters. They refuse an invalid parameter in the API's usual JSON
+//! error format.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The HTTP handlers for health probes and metrics. They answer at once from memory, whatever state the node is in. Only the
-//! named checks of [`super::checks`] read the store.
+//! The HTTP handlers for health probes and metrics. They answer at once from memory, whatever state the node
+//! is in. Only the named checks of [`super::checks`] read the store.
 
 use std::sync::Arc;
 
@@ -23,8 +23,9 @@ pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charse
 pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
     "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Serves `/health`: a summary of the node and the cluster, with status 503 if the node cannot serve. With `serializable=true`,
-/// which etcd's liveness probes send, a node also passes while it has no leader or is recovering.
+/// Serves `/health`: a summary of the node and the cluster, with status 503 if the node cannot serve. With
+/// `serializable=true`, which etcd's liveness probes send, a node also passes while it has no leader or is
+/// recovering.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
     let form = HealthForm::from(&shared.api.cluster.status());
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
@@ -33,8 +34,8 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl 
     (serving(passes), Json(HealthForm { health: passes.to_string(), ..form }))
 }
 
-/// Serves `/livez`, which succeeds as long as the process runs. With the query parameter `verbose` or `exclude`, it runs etcd's
-/// named liveness checks instead.
+/// Serves `/livez`, which succeeds as long as the process runs. With the query parameter `verbose` or
+/// `exclude`, it runs etcd's named liveness checks instead.
 pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     let checked = checks::all_if_asked(&shared, checks::LIVE, &uri).await;
     checked.unwrap_or_else(|| Json(json!({ "alive": true })).into_response())
@@ -56,8 +57,9 @@ pub(crate) async fn ready_check(
     checks::one(&shared, checks::READY, &name, &uri).await
 }
 
-/// Reports whether the node is ready. With the query parameter `verbose` or `exclude`, it runs etcd's named readiness checks
-/// instead. The route needs no token, so it reveals little: the name of the node's state, or why a check failed.
+/// Reports whether the node is ready. With the query parameter `verbose` or `exclude`, it runs etcd's named
+/// readiness checks instead. The route needs no token, so it reveals little: the name of the node's state, or
+/// why a check failed.
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     if let Some(checked) = checks::all_if_asked(&shared, checks::READY, &uri).await {
         return checked;
@@ -67,7 +69,8 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
     (serving(ready), Json(json!({ "ready": ready, "state": state }))).into_response()
 }
 
-/// Reports the etcd version whose API the node serves. Clients use that version to decide which features they can use.
+/// Reports the etcd version whose API the node serves. Clients use that version to decide which features they
+/// can use.
 pub(crate) async fn version() -> impl IntoResponse {
     Json(json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION }))
 }
@@ -91,8 +94,8 @@ pub(crate) async fn iroh_metrics(State(shared): State<Arc<Shared>>) -> impl Into
     ([(header::CONTENT_TYPE, OPEN_METRICS_CONTENT_TYPE)], open_metrics(&(shared.api.render_iroh_metrics)()))
 }
 
-/// Converts a page of metrics that is partly in Prometheus's text format to OpenMetrics. Removes the suffix `_total` from the
-/// names in `HELP` and `TYPE` lines, removes empty lines, and ends the page with `# EOF`.
+/// Converts a page of metrics that is partly in Prometheus's text format to OpenMetrics. Removes the suffix
+/// `_total` from the names in `HELP` and `TYPE` lines, removes empty lines, and ends the page with `# EOF`.
 pub(crate) fn open_metrics(page: &str) -> String {
     let family = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
         ["#", kind @ ("HELP" | "TYPE"), name, rest] => {

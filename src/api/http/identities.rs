@@ -1,4 +1,5 @@
-//! Returns who the sender is, and which users and roles this node's settings declare. The web console shows both.
+//! Returns who the sender is, and which users and roles this node's settings declare. The web console shows
+//! both.
 
 use std::sync::Arc;
 

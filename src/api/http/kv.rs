@@ -45,8 +45,9 @@ async fn run_write(
     let only_reads = matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
     let write = move |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
-        // Remove the session from the request if the client may not write. A session only ensures that a retried write takes
-        // effect once, so such a client needs none. Storing its session could evict the session of a writer.
+        // Remove the session from the request if the client may not write. A session only ensures that a
+        // retried write takes effect once, so such a client needs none. Storing its session could evict the
+        // session of a writer.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
         let is_read = request.session.is_none() && only_reads;
         let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
@@ -58,8 +59,8 @@ async fn run_write(
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };
-        // Permissions may have changed since they were checked. A write detects such a change when its log entry is applied. A
-        // read-only transaction may bypass the log, so check for a change here.
+        // Permissions may have changed since they were checked. A write detects such a change when its log
+        // entry is applied. A read-only transaction may bypass the log, so check for a change here.
         if is_read {
             etcd.ensure_current(&caller)?;
         }
@@ -68,7 +69,8 @@ async fn run_write(
         Ok((written, readable))
     };
     let (WriteReply { reply, share }, readable) = run(&Etcd(shared), &sender, request, write).await?;
-    // From here on, every error must say that the write was applied. Otherwise the client would take it for a refusal.
+    // From here on, every error must say that the write was applied. Otherwise the client would take it for a
+    // refusal.
     let write = if reply.replayed { "an earlier write with this session and sequence" } else { "the write" };
     let revision = reply.revision;
     let succeeded = reply.succeeded();
@@ -91,8 +93,8 @@ async fn run_write(
     encoded.map_err(|error| after_write(error.into()))
 }
 
-/// Builds a successful reply for a compaction whose revision is already compacted, so that a compaction is safe to retry. etcd's
-/// API returns an error in this case.
+/// Builds a successful reply for a compaction whose revision is already compacted, so that a compaction is
+/// safe to retry. etcd's API returns an error in this case.
 async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
     let service = shared.service()?;
     let reply = Reply { revision: service.leader_reads.refresh().await?.into(), ..Reply::default() };
@@ -107,8 +109,9 @@ pub(crate) async fn read(
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
     let encoding = form.encoding;
-    // A `RangeRequest` uses revision 0 to mean the newest revision, so it cannot express a read at revision 0 itself. If the
-    // client asks for revision 0, remove that field from `form`, and let `read_at_zero` serve the read.
+    // A `RangeRequest` uses revision 0 to mean the newest revision, so it cannot express a read at revision 0
+    // itself. If the client asks for revision 0, remove that field from `form`, and let `read_at_zero` serve
+    // the read.
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
     let mut caller = shared.caller(&sender)?;
@@ -128,13 +131,13 @@ pub(crate) async fn read(
     output::write_out(reply_bytes, answer).await?
 }
 
-/// Reads at revision 0, the state before the first write, so the result has no keys. Fails if that revision is compacted. The
-/// current revision and the staleness in the reply come from a read of the newest state.
+/// Reads at revision 0, the state before the first write, so the result has no keys. Fails if that revision
+/// is compacted. The current revision and the staleness in the reply come from a read of the newest state.
 async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadReply, KvError> {
     let service = shared.api.service.as_ref();
-    // The hiqlite backend, which has no `service`, keeps no history, so a read at revision 0 must fail once later revisions
-    // exist. Revision 0 would mean the newest one, so ask for revision 1, which hiqlite refuses as soon as it has a newer
-    // revision.
+    // The hiqlite backend, which has no `service`, keeps no history, so a read at revision 0 must fail once
+    // later revisions exist. Revision 0 would mean the newest one, so ask for revision 1, which hiqlite
+    // refuses as soon as it has a newer revision.
     let revision = if service.is_some() { 0 } else { 1 };
     let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
     let requested = Revision(0);

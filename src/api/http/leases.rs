@@ -39,7 +39,8 @@ pub(crate) async fn list(
     Extension(sender): Extension<Credentials>,
 ) -> Result<Json<LeasesForm>, ApiError> {
     let mut leases = Etcd(shared).list_leases(&sender).await?;
-    // Sort by ID. That order does not change when leases are renewed, so the console can show the list in pages.
+    // Sort by ID. That order does not change when leases are renewed, so the console can show the list in
+    // pages.
     leases.sort_unstable();
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
 }
@@ -60,8 +61,8 @@ pub(crate) async fn show(
     let id = lease_id(id)?;
     let lease = shared.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
     shared.service()?.leases.ensure_keys_fit_json(&lease.encoded_keys)?;
-    // Look up the sender's permissions only after the read, because this node may have lagged behind a change of permissions
-    // when the request arrived.
+    // Look up the sender's permissions only after the read, because this node may have lagged behind a change
+    // of permissions when the request arrived.
     let caller = shared.caller(&sender)?;
     for key in keys_in(&lease.encoded_keys) {
         shared.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;

@@ -1,5 +1,5 @@
-//! The routes under `/nodes/{id}`. Any member can serve them: it passes the request to node `id`'s agent, the component that
-//! reports on that node and runs operations there.
+//! The routes under `/nodes/{id}`. Any member can serve them: it passes the request to node `id`'s agent, the
+//! component that reports on that node and runs operations there.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
 
-/// Extracts the node ID from the request's path. If it names another node, refuses the request unless the sender may run
-/// operations there.
+/// Extracts the node ID from the request's path. If it names another node, refuses the request unless the
+/// sender may run operations there.
 ///
-/// While this node has no leader, it may have missed a revocation of permissions. So users and clients may then run operations
-/// only on this node.
+/// While this node has no leader, it may have missed a revocation of permissions. So users and clients may
+/// then run operations only on this node.
 pub(crate) struct TargetNode(String);
 
 impl FromRequestParts<Arc<Shared>> for TargetNode {
@@ -139,8 +139,8 @@ pub(crate) async fn support_bundle(
     ask(&shared, &id, AgentRequest::SupportBundle, take).await
 }
 
-/// Sends `request` to node `id`, and returns that node's reply as JSON. `take` unwraps the expected variant of the reply. Any
-/// other variant is an error.
+/// Sends `request` to node `id`, and returns that node's reply as JSON. `take` unwraps the expected variant
+/// of the reply. Any other variant is an error.
 async fn ask<T>(
     shared: &Shared,
     id: &str,

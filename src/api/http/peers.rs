@@ -1,5 +1,5 @@
-//! The routes that list, add and remove a node's peers at runtime, so that a new address needs no restart. A peer is given by
-//! its ticket, a string with its key and addresses.
+//! The routes that list, add and remove a node's peers at runtime, so that a new address needs no restart. A
+//! peer is given by its ticket, a string with its key and addresses.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::{ApiError, PeerError};
 
-/// The transport layer's operations that the API needs: creating and parsing tickets, and listing, adding and removing peers.
+/// The transport layer's operations that the API needs: creating and parsing tickets, and listing, adding and
+/// removing peers.
 #[async_trait]
 pub trait PeerExchange: Send + Sync + 'static {
     /// Returns this node's own ticket: a string with its public key and its current addresses.
@@ -32,17 +33,18 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// [`PeerError::BadTicket`].
     fn parse_ticket(&self, ticket: &str) -> Result<Peer, PeerError>;
 
-    /// Generates a join ticket, and returns it with the hash of its secret. Returns `None` while this node has no cluster.
+    /// Generates a join ticket, and returns it with the hash of its secret. Returns `None` while this node
+    /// has no cluster.
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)>;
 
-    /// Generates a ticket that lets one client register its public key with the cluster. Returns the ticket and the hash of its
-    /// secret, or `None` unless this node belongs to a cluster that uses iroh.
+    /// Generates a ticket that lets one client register its public key with the cluster. Returns the ticket
+    /// and the hash of its secret, or `None` unless this node belongs to a cluster that uses iroh.
     fn draw_client_ticket(&self) -> Option<(String, SecretHash)> {
         None
     }
 
-    /// Returns a ticket for connecting to this cluster. It has no secret, so it serves only a client whose public key is already
-    /// admitted. Returns `None` unless this node belongs to a cluster that uses iroh.
+    /// Returns a ticket for connecting to this cluster. It has no secret, so it serves only a client whose
+    /// public key is already admitted. Returns `None` unless this node belongs to a cluster that uses iroh.
     fn cluster_ticket(&self) -> Option<String> {
         None
     }
@@ -53,8 +55,8 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// [`PeerError::NotSaved`].
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError>;
 
-    /// Disconnects and forgets a peer. The peer must have been added at runtime, and must not be a member. The default
-    /// implementation always fails.
+    /// Disconnects and forgets a peer. The peer must have been added at runtime, and must not be a member.
+    /// The default implementation always fails.
     ///
     /// # Errors
     /// [`PeerError::NotRemovable`] and [`PeerError::NotSaved`].
@@ -68,7 +70,8 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
     Json(known(&shared))
 }
 
-/// Adds the peers whose tickets are in the request body, or updates their addresses. If one ticket is invalid, no peer is added.
+/// Adds the peers whose tickets are in the request body, or updates their addresses. If one ticket is
+/// invalid, no peer is added.
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -81,9 +84,9 @@ pub(crate) async fn add(
         tickets.iter().map(|ticket| exchange.parse_ticket(ticket)).collect::<Result<Vec<Peer>, _>>()
     };
     let peers = shared.parsing.run(parsed).await??;
-    // If any peer has a new key, have the leader confirm the sender's permissions, because that key gets lasting access.
-    // Otherwise a revoked administrator could add a key on a member that is cut off. Updating the addresses of known peers needs
-    // no leader, because that update may be what restores the quorum.
+    // If any peer has a new key, have the leader confirm the sender's permissions, because that key gets
+    // lasting access. Otherwise a revoked administrator could add a key on a member that is cut off. Updating
+    // the addresses of known peers needs no leader, because that update may be what restores the quorum.
     let keys: Vec<_> = shared.api.peers.known_peers().iter().map(|known| known.public_key).collect();
     if peers.iter().any(|peer| !keys.contains(&peer.info.public_key)) {
         shared.authorize(Policy::OPERATION, &sender).await?;

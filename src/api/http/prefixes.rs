@@ -24,8 +24,8 @@ pub(crate) async fn readable(
     let candidates: BTreeSet<Bytes> =
         granted.into_iter().map(|range| range.key).chain([Bytes::new()]).collect();
     let mut prefixes: Vec<Bytes> = Vec::new();
-    // Keep each readable prefix, unless a shorter one already covers it. The candidates are sorted, so only the last prefix that
-    // was kept can cover the next one.
+    // Keep each readable prefix, unless a shorter one already covers it. The candidates are sorted, so only
+    // the last prefix that was kept can cover the next one.
     for prefix in candidates {
         let is_included = prefixes.last().is_some_and(|shorter| prefix.starts_with(shorter));
         if !is_included && shared.ensure_may_read(&caller, &KeyRange::prefix(prefix.clone())).is_ok() {

@@ -1,5 +1,5 @@
-//! Measures the request load (`aspen top`) and the size of the data (`aspen du`) under a key prefix. Both need the permission to
-//! read all keys with that prefix.
+//! Measures the request load (`aspen top`) and the size of the data (`aspen du`) under a key prefix. Both
+//! need the permission to read all keys with that prefix.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,11 +23,12 @@ use crate::error::ApiError;
 use crate::traffic::ranking::Ranking;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
-/// Maximum number of concurrent `aspen top` and `aspen du` measurements for callers with the root role. All other callers share
-/// a separate limit of the same size, so they cannot delay an operator.
+/// Maximum number of concurrent `aspen top` and `aspen du` measurements for callers with the root role. All
+/// other callers share a separate limit of the same size, so they cannot delay an operator.
 const TURNS_MAX_COUNT: usize = 3;
 
-/// Maximum number of measurements that may wait in a queue. There is one queue for callers with the root role, and one for all others.
+/// Maximum number of measurements that may wait in a queue. There is one queue for callers with the root
+/// role, and one for all others.
 const WAITING_MAX_COUNT: usize = 256;
 
 /// Time after which `aspen du` stops adding up sizes, and returns what it has counted so far.
@@ -35,15 +36,17 @@ const SIZES_TIMEOUT_MS: u64 = 25_000;
 
 const _: () = assert!(SIZES_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// The result of one load measurement, as a future that several callers can await. It yields the load that each member has
-/// measured, or `None` if the measurement panics.
+/// The result of one load measurement, as a future that several callers can await. It yields the load that
+/// each member has measured, or `None` if the measurement panics.
 type Counts = future::Shared<BoxFuture<'static, Option<Vec<(NodeId, Option<TopReplyForm>)>>>>;
 
-/// Queues and limits the measurements of load (`aspen top`) and of sizes (`aspen du`) that this node's clients ask for.
+/// Queues and limits the measurements of load (`aspen top`) and of sizes (`aspen du`) that this node's
+/// clients ask for.
 pub(crate) struct Turns {
     root: FairQueue,
     others: FairQueue,
-    /// The load measurements in progress. Callers that ask for the same prefix and duration share one measurement.
+    /// The load measurements in progress. Callers that ask for the same prefix and duration share one
+    /// measurement.
     running: Mutex<Vec<(TopForm, Counts)>>,
 }
 
@@ -120,8 +123,8 @@ async fn join_or_begin(shared: &Shared, sender: &Credentials, form: &TopForm) ->
         let counting = AssertUnwindSafe(async move { agents.measure_load(&asked).await });
         let counts = counting.catch_unwind().map(Result::ok).boxed().shared();
         shared.usage_turns.running().push((form.clone(), counts.clone()));
-        // The members keep measuring even if all callers go away. So hold `turn`, the slot for one concurrent measurement, until
-        // they have finished.
+        // The members keep measuring even if all callers go away. So hold `turn`, the slot for one concurrent
+        // measurement, until they have finished.
         tokio::spawn(counts.clone().map(|_| drop(turn)));
         counts
     }))
@@ -135,7 +138,8 @@ async fn await_turn(shared: &Shared, sender: &Credentials) -> Result<Permit, Api
     sender.deadline().suspend_for(turn).await.ok_or(refusal)
 }
 
-/// Runs `measurement` and returns its result. Checks both before and after it that the sender may read the keys under `prefix`.
+/// Runs `measurement` and returns its result. Checks both before and after it that the sender may read the
+/// keys under `prefix`.
 async fn if_readable<T>(
     shared: &Shared,
     sender: &Credentials,

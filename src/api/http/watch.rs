@@ -28,8 +28,8 @@ use crate::error::ApiError;
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
-/// Time after which an idle watch sends its current revision as a keep-alive. Without such messages, its client could not notice
-/// that the node is gone.
+/// Time after which an idle watch sends its current revision as a keep-alive. Without such messages, its
+/// client could not notice that the node is gone.
 const WATCH_IDLE_MS: u64 = 5_000;
 
 /// The header in which a reconnecting browser sends the ID of the last event that it has received.
@@ -38,8 +38,8 @@ const LAST_EVENT_ID: &str = "last-event-id";
 /// Server-sent events are always UTF-8, but some HTTP libraries read any text without a charset as Latin-1.
 const CONTENT_TYPE: &str = "text/event-stream; charset=utf-8";
 
-/// One server-sent event, as a stream of chunks. An error in the stream aborts the connection, and clients then discard the
-/// incomplete event.
+/// One server-sent event, as a stream of chunks. An error in the stream aborts the connection, and clients
+/// then discard the incomplete event.
 type Message = BoxStream<'static, Result<Bytes, ChunkError>>;
 
 /// A watch that is sent as server-sent events.
@@ -51,19 +51,21 @@ struct EventStream {
     encoding: Encoding,
     /// Changes that were read but not sent yet.
     ready: VecDeque<Event>,
-    /// The revision up to which the client has been sent all changes. A client that reconnects resumes after it.
+    /// The revision up to which the client has been sent all changes. A client that reconnects resumes after
+    /// it.
     sent: Revision,
     /// A future that completes when the sender's token is revoked.
     revoked: BoxFuture<'static, ()>,
-    /// A future that completes once this node has had no leader or no working disk for a few seconds. The node may then be
-    /// missing changes.
+    /// A future that completes once this node has had no leader or no working disk for a few seconds. The
+    /// node may then be missing changes.
     stuck: BoxFuture<'static, ()>,
     has_ended: bool,
     _charge: Charge,
     _open: OpenWatch,
 }
 
-/// Streams changes, with one event for each revision that changes a watched key. The event's ID is the revision.
+/// Streams changes, with one event for each revision that changes a watched key. The event's ID is the
+/// revision.
 pub(crate) async fn watch(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -73,7 +75,8 @@ pub(crate) async fn watch(
     let caller = shared.caller(&sender)?;
     let range = form.range()?;
     shared.ensure_may_read(&caller, &range)?;
-    // `Last-Event-ID` overrides the parameter `from`, because a browser that reconnects sends the original URL again.
+    // `Last-Event-ID` overrides the parameter `from`, because a browser that reconnects sends the original
+    // URL again.
     let from = match after_last_event(&headers)? {
         Some(next) => Some(next),
         None => first_revision(form.from)?,
@@ -83,8 +86,9 @@ pub(crate) async fn watch(
     if sender.needs_leader {
         leader_reads.refresh().await?;
     }
-    // This node may have forwarded a reply from the leader to a client before applying that reply's revision itself. The client
-    // has then seen that revision, so a watch without a start revision must begin after it.
+    // This node may have forwarded a reply from the leader to a client before applying that reply's revision
+    // itself. The client has then seen that revision, so a watch without a start revision must begin after
+    // it.
     let shown = leader_reads.returned_but_unapplied();
     let from = from.or(shown.map(Revision::next));
     let compacted = reader.compacted_revision();
@@ -92,8 +96,8 @@ pub(crate) async fn watch(
         return Err(KvError::Compacted { requested, compacted }.into());
     }
     if let Some(requested) = from.filter(|from| *from > shown.unwrap_or_else(|| reader.revision()).next()) {
-        // The start revision is ahead of this node, but the client may have seen it on another member. So ask the leader before
-        // refusing it.
+        // The start revision is ahead of this node, but the client may have seen it on another member. So ask
+        // the leader before refusing it.
         let current = leader_reads.refresh().await?;
         if requested > current.next() {
             return Err(KvError::FutureRevision { requested, current }.into());
@@ -104,7 +108,8 @@ pub(crate) async fn watch(
     let mut changes = reader.watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
     let newest = changes.add(0, watched, from);
-    // The first event has no changes. It tells the client at once that the watch has begun, and after which revision.
+    // The first event has no changes. It tells the client at once that the watch has begun, and after which
+    // revision.
     let sent = from.map_or(newest, |from| Revision(from.0 - 1));
     let stopping = shared.api.stopping.clone();
     let revoked = shared.revocation(&sender).boxed();
@@ -135,8 +140,8 @@ fn short(event: Bytes) -> Message {
     stream::iter([Ok(event)]).boxed()
 }
 
-/// Returns the revision at which a reconnecting client resumes: the one after its `Last-Event-ID` header. Returns `None` if the
-/// header is absent.
+/// Returns the revision at which a reconnecting client resumes: the one after its `Last-Event-ID` header.
+/// Returns `None` if the header is absent.
 fn after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, KvError> {
     let Some(sent) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let seen = sent.to_str().ok().and_then(|id| id.parse::<u64>().ok());
@@ -155,8 +160,8 @@ fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
 }
 
 impl EventStream {
-    /// Returns the next server-sent event, or `None` once the stream has ended. The stream ends after an error event, or after
-    /// this node has been unable to get changes for a few seconds.
+    /// Returns the next server-sent event, or `None` once the stream has ended. The stream ends after an
+    /// error event, or after this node has been unable to get changes for a few seconds.
     async fn next(&mut self) -> Option<Message> {
         if self.has_ended {
             return None;
@@ -169,8 +174,8 @@ impl EventStream {
 
     async fn event(&mut self) -> Result<Message, ApiError> {
         loop {
-            // Check the permissions before each event, so that the client gets no change that was written after it lost its
-            // permission.
+            // Check the permissions before each event, so that the client gets no change that was written
+            // after it lost its permission.
             self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
             if let Some(revision) = self.ready.front().map(revision_of) {
                 let count = self.ready.iter().take_while(|event| revision_of(event) == revision).count();
@@ -187,8 +192,8 @@ impl EventStream {
                 biased;
                 () = &mut self.revoked => return Err(AuthError::NotAdmitted.into()),
                 news = tokio::time::timeout(idle, self.changes.next()) => news,
-                // This node has had no leader or no working disk for a few seconds. End the stream without an error, because
-                // clients reopen an ended stream but give up after an error.
+                // This node has had no leader or no working disk for a few seconds. End the stream without an
+                // error, because clients reopen an ended stream but give up after an error.
                 () = &mut self.stuck => {
                     self.has_ended = true;
                     return Ok(short(sse::progress(self.sent)));
@@ -196,8 +201,8 @@ impl EventStream {
             };
             let Ok(news) = news else {
                 self.changes.ask_progress();
-                // A watch that is still waiting to read past changes cannot report progress. Repeat the last revision that was
-                // sent, as a keep-alive.
+                // A watch that is still waiting to read past changes cannot report progress. Repeat the last
+                // revision that was sent, as a keep-alive.
                 if self.changes.progress_of_each([0].into_iter()).is_empty() {
                     return Ok(short(sse::progress(self.sent)));
                 }
@@ -221,8 +226,8 @@ impl EventStream {
     }
 
     async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, ApiError> {
-        // If the client wants UTF-8, first read all chunks once to check that their keys and values are UTF-8. An error cannot
-        // be reported once a part of the event is sent.
+        // If the client wants UTF-8, first read all chunks once to check that their keys and values are
+        // UTF-8. An error cannot be reported once a part of the event is sent.
         let mut unchecked = (self.encoding == Encoding::Utf8).then(|| chunks.clone());
         while let Some(rest) = &mut unchecked {
             match rest.next().await {

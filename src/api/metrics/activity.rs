@@ -1,8 +1,8 @@
 //! Measures the load from clients, and keeps samples of it for the last ten minutes.
 //!
 //! # Invariants
-//! The times of the samples are multiples of `SAMPLE_INTERVAL_MS`, rise strictly, and span less than `HISTORY_MS`. This holds
-//! even if the system clock is changed.
+//! The times of the samples are multiples of `SAMPLE_INTERVAL_MS`, rise strictly, and span less than
+//! `HISTORY_MS`. This holds even if the system clock is changed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,11 +17,12 @@ use crate::traffic::Traffic;
 /// Time between two samples: short enough for a plot to look live.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
-/// Time for which load samples are kept. The samples of this period take about 30 kB as JSON. Prometheus is the tool for longer
-/// histories.
+/// Time for which load samples are kept. The samples of this period take about 30 kB as JSON. Prometheus is
+/// the tool for longer histories.
 const HISTORY_MS: u64 = 10 * 60 * 1_000;
 
-/// Counts and times the writes and reads that this node answers for clients, and keeps recent samples of that load.
+/// Counts and times the writes and reads that this node answers for clients, and keeps recent samples of that
+/// load.
 #[derive(Debug)]
 pub struct Load {
     pub(crate) puts: Meter,
@@ -48,8 +49,8 @@ impl Load {
         Activity { interval_ms: SAMPLE_INTERVAL_MS, samples: self.samples().iter().copied().collect() }
     }
 
-    /// Waits for the end of the current sample interval, and stores a sample of the load since the time `since`. Then resets
-    /// `since` to now. `watchers` returns the number of open watches.
+    /// Waits for the end of the current sample interval, and stores a sample of the load since the time
+    /// `since`. Then resets `since` to now. `watchers` returns the number of open watches.
     pub async fn sample_next(&self, since: &mut Instant, watchers: impl Fn() -> u64) {
         let now = now_ms();
         tokio::time::sleep(Duration::from_millis(nearest_tick(now) + SAMPLE_INTERVAL_MS - now)).await;
@@ -70,8 +71,8 @@ impl Load {
     }
 }
 
-/// Rounds a wall-clock time to the nearest multiple of the sample interval. Rounding down would be wrong, because the timer may
-/// fire just before the wall clock reaches the multiple.
+/// Rounds a wall-clock time to the nearest multiple of the sample interval. Rounding down would be wrong,
+/// because the timer may fire just before the wall clock reaches the multiple.
 fn nearest_tick(at_ms: u64) -> u64 {
     (at_ms + SAMPLE_INTERVAL_MS / 2) / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS
 }

@@ -1,8 +1,9 @@
-//! Counts and times the calls of etcd's methods, under etcd's metric names. As in etcd, calls through the JSON gateway count too.
+//! Counts and times the calls of etcd's methods, under etcd's metric names. As in etcd, calls through the
+//! JSON gateway count too.
 //!
 //! # Invariants
-//! - Each call that is counted as started is later counted as handled exactly once, however it ends. Dashboards show started
-//!   minus handled as the number of open streams.
+//! - Each call that is counted as started is later counted as handled exactly once, however it ends.
+//!   Dashboards show started minus handled as the number of open streams.
 //! - Labels come from the table of methods and from [`CODES`], never from a request.
 //! - Each series is looked up in the metrics registry only once.
 
@@ -42,8 +43,9 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The gRPC services that get metric series at startup, because the panels of etcd's dashboards would otherwise be empty until
-/// the first call. Other series are created on first use, because all methods with all status codes would make 900 series.
+/// The gRPC services that get metric series at startup, because the panels of etcd's dashboards would
+/// otherwise be empty until the first call. Other series are created on first use, because all methods with
+/// all status codes would make 900 series.
 const PANEL_SERVICES: [&str; 3] = ["etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"];
 
 /// How the duration of a method's calls is measured.
@@ -52,7 +54,8 @@ enum Timing {
     /// The time until the response begins, which a slow reader does not prolong.
     UntilResponse,
     UntilEnd,
-    /// The method is not timed, because it waits for other clients. etcd's alert would report that wait as a slow server.
+    /// The method is not timed, because it waits for other clients. etcd's alert would report that wait as a
+    /// slow server.
     Untimed,
 }
 
@@ -94,7 +97,8 @@ impl MethodMetrics {
         Arc::new(metrics)
     }
 
-    /// Counts a call as started. Returns a guard that counts the call as handled when it is dropped. `began` is when the call arrived.
+    /// Counts a call as started. Returns a guard that counts the call as handled when it is dropped. `began`
+    /// is when the call arrived.
     pub(crate) fn begin(self: &Arc<Self>, began: Instant) -> CountedCall {
         self.started().increment(1);
         let began = (self.timing != Timing::Untimed).then_some(began);
@@ -118,8 +122,8 @@ impl MethodMetrics {
     }
 }
 
-/// A guard for a call in progress. Dropping it counts the call as handled. A call that has no gRPC status code by then counts as
-/// cancelled, because its client has disconnected.
+/// A guard for a call in progress. Dropping it counts the call as handled. A call that has no gRPC status
+/// code by then counts as cancelled, because its client has disconnected.
 pub(crate) struct CountedCall {
     method: Arc<MethodMetrics>,
     /// When the call began. It is `None` once its duration is recorded, or if the method is not timed.
@@ -129,8 +133,8 @@ pub(crate) struct CountedCall {
 }
 
 impl CountedCall {
-    /// Attaches the call to the response's body, so that it counts as handled only once that body is sent or dropped. `elapsed` is
-    /// the time until the response began.
+    /// Attaches the call to the response's body, so that it counts as handled only once that body is sent or
+    /// dropped. `elapsed` is the time until the response began.
     pub(crate) fn end_with(mut self, mut response: Response, elapsed: Duration) -> Response {
         if self.method.timing == Timing::UntilResponse {
             self.began = None;
@@ -178,8 +182,8 @@ impl HttpBody for CountedBody {
             Some(Ok(frame)) => match frame.data_ref() {
                 Some(data) => {
                     call.method.sent_bytes.increment(data.len() as u64);
-                    // A body of known length is not polled again after its last data. So if this is the last data, count the
-                    // call as successful now.
+                    // A body of known length is not polled again after its last data. So if this is the last
+                    // data, count the call as successful now.
                     body.is_end_stream().then_some(Code::Ok)
                 }
                 None => frame.trailers_ref().and_then(code_in),

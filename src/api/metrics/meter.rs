@@ -15,8 +15,8 @@ pub(crate) struct Meter {
     failed: Counter,
     pending: Gauge,
     seconds: Histogram,
-    // The number and total duration of requests since the last load sample. They repeat what the metrics above count, because
-    // metric values cannot be read back from the registry.
+    // The number and total duration of requests since the last load sample. They repeat what the metrics
+    // above count, because metric values cannot be read back from the registry.
     count: AtomicU64,
     sum_us: AtomicU64,
 }
@@ -29,7 +29,8 @@ pub(crate) struct Tally {
 }
 
 impl Meter {
-    /// Creates a meter and registers its metrics. `kind` is `put` or `get`, and becomes part of the metric names.
+    /// Creates a meter and registers its metrics. `kind` is `put` or `get`, and becomes part of the metric
+    /// names.
     pub(crate) fn new(kind: &str) -> Self {
         Self {
             ended: counter!(format!("aspen_{kind}s_total")),
@@ -47,14 +48,15 @@ impl Meter {
         Timer { meter: self, began: Instant::now(), has_failed: true }
     }
 
-    /// Returns the number and the total duration of the requests that have ended since the last call, and resets both.
+    /// Returns the number and the total duration of the requests that have ended since the last call, and
+    /// resets both.
     pub(crate) fn take(&self) -> Tally {
         Tally { count: self.count.swap(0, Ordering::Relaxed), sum_us: self.sum_us.swap(0, Ordering::Relaxed) }
     }
 }
 
-/// Times a request in progress, and counts it when dropped. If `end` was not called, the client has stopped waiting, and the
-/// request counts as failed.
+/// Times a request in progress, and counts it when dropped. If `end` was not called, the client has stopped
+/// waiting, and the request counts as failed.
 pub(crate) struct Timer<'a> {
     meter: &'a Meter,
     began: Instant,
@@ -62,8 +64,8 @@ pub(crate) struct Timer<'a> {
 }
 
 impl Timer<'_> {
-    /// Counts the request as ended, and returns `outcome` unchanged. The request counts as failed only if its error is the
-    /// cluster's fault.
+    /// Counts the request as ended, and returns `outcome` unchanged. The request counts as failed only if its
+    /// error is the cluster's fault.
     pub(crate) fn end<T>(mut self, outcome: Result<T, KvError>) -> Result<T, KvError> {
         self.has_failed = outcome.as_ref().is_err_and(is_fault_of_cluster);
         outcome
@@ -85,7 +87,8 @@ impl Drop for Timer<'_> {
     }
 }
 
-/// Whether an error is the cluster's fault. A client's own mistake, such as an unknown lease, is not, and must not raise an alert.
+/// Whether an error is the cluster's fault. A client's own mistake, such as an unknown lease, is not, and
+/// must not raise an alert.
 fn is_fault_of_cluster(error: &KvError) -> bool {
     error.is_transient() || matches!(error, KvError::DiskFull { .. } | KvError::Storage { .. })
 }

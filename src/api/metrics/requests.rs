@@ -1,7 +1,8 @@
 //! Counts and times HTTP requests by route and status.
 //!
 //! # Invariants
-//! There is at most one metric series for each route and status. The path that a client has sent is never a label.
+//! There is at most one metric series for each route and status. The path that a client has sent is never a
+//! label.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
@@ -16,8 +17,8 @@ const CLIENT_REQUESTS_TOTAL: &str = "aspen_client_requests_total";
 /// The label `route` of a request that matches no route.
 const NO_ROUTE: &str = "other";
 
-/// The handles of the request metrics, by HTTP status and route. They are cached here, because a lookup in the metrics registry
-/// takes longer than the counting itself.
+/// The handles of the request metrics, by HTTP status and route. They are cached here, because a lookup in
+/// the metrics registry takes longer than the counting itself.
 #[derive(Default)]
 pub(crate) struct RequestMetrics(RwLock<BTreeMap<u16, BTreeMap<String, Series>>>);
 
@@ -72,8 +73,8 @@ impl TunnelMetrics {
         Self { reads: results("read"), writes: results("write") }
     }
 
-    /// Counts one response as a read or a write, and as failed if `status` is 400 or above. Ignores routes that neither read nor
-    /// write keys.
+    /// Counts one response as a read or a write, and as failed if `status` is 400 or above. Ignores routes
+    /// that neither read nor write keys.
     pub(crate) fn count(&self, route: &str, status: u16) {
         let method = ["/etcdserverpb.KV/", "/v3/kv/", "/v3beta/kv/", "/"]
             .iter()

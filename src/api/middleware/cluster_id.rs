@@ -1,7 +1,7 @@
 //! Provides this node's cluster ID for responses, and refuses requests that carry another cluster's ID.
 //!
-//! A node that lost its data directory may bootstrap a second cluster at its old address. The check keeps that cluster from
-//! serving clients that expect the first one.
+//! A node that lost its data directory may bootstrap a second cluster at its old address. The check keeps
+//! that cluster from serving clients that expect the first one.
 //!
 //! # Invariants
 //! The cluster ID is cached once the node has one, because it never changes while the process runs.
@@ -20,8 +20,8 @@ use crate::error::ApiError;
 pub(crate) struct OwnCluster(OnceLock<ClusterHeader>);
 
 impl OwnCluster {
-    /// Refuses a request whose cluster ID header is malformed or names another cluster. A request without that header passes. A
-    /// node without a cluster accepts any valid ID.
+    /// Refuses a request whose cluster ID header is malformed or names another cluster. A request without
+    /// that header passes. A node without a cluster accepts any valid ID.
     pub(crate) fn check(
         &self,
         controller: &dyn ClusterController,

@@ -1,8 +1,9 @@
-//! Builds the error response for a request to etcd's API that has no valid token. It uses etcd's own error code and text,
-//! because etcd's clients log in again only if they get those.
+//! Builds the error response for a request to etcd's API that has no valid token. It uses etcd's own error
+//! code and text, because etcd's clients log in again only if they get those.
 //!
-//! Aspen also refuses for reasons that etcd lacks, such as a missing node token or a revoked client. So Aspen's reason is sent
-//! in addition to etcd's text: in the gRPC metadata `aspen-reason`, or in the field `aspen` of the JSON gateway's response.
+//! Aspen also refuses for reasons that etcd lacks, such as a missing node token or a revoked client. So
+//! Aspen's reason is sent in addition to etcd's text: in the gRPC metadata `aspen-reason`, or in the field
+//! `aspen` of the JSON gateway's response.
 
 use aspen_model::{AuthError, KvError};
 use axum::Json;
@@ -14,8 +15,8 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::refusal::{Refusal, error_form, refused, refused_as_json};
 
-/// Builds etcd's error response if `error` means that the sender's token is missing, wrong or revoked. Returns `None` for other
-/// errors.
+/// Builds etcd's error response if `error` means that the sender's token is missing, wrong or revoked.
+/// Returns `None` for other errors.
 pub(super) fn response(error: &ApiError, sender: &Credentials, is_grpc: bool) -> Option<Response> {
     let refusal = Refusal::from(match error {
         ApiError::Unauthorized { .. } if sender.token().is_none() => AuthError::NoUser,

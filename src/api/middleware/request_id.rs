@@ -1,12 +1,14 @@
 //! Request IDs, which appear both in a response and in the node's log.
 //!
-//! A client may send an ID, to match its own log with the node's. Otherwise, the node generates one if the request fails.
+//! A client may send an ID, to match its own log with the node's. Otherwise, the node generates one if the
+//! request fails.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Maximum length of a request ID that a client sends. It is limited because the ID is logged and returned in the response.
+/// Maximum length of a request ID that a client sends. It is limited because the ID is logged and returned in
+/// the response.
 const REQUEST_ID_MAX_BYTES: usize = 64;
 
 /// The header that carries the ID, in a request and in its response.

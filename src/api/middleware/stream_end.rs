@@ -20,7 +20,8 @@ impl Shared {
     }
 }
 
-/// Passes on `items` until the future `end` completes. The error that `end` returns is then the last item of the stream.
+/// Passes on `items` until the future `end` completes. The error that `end` returns is then the last item of
+/// the stream.
 pub(crate) fn until<T, E>(
     items: impl Stream<Item = Result<T, E>> + Unpin,
     end: impl Future<Output = E>,

@@ -1,13 +1,14 @@
-//! Removes the `:authority` field from the requests of one HTTP/2 connection if its value is not a valid host.
+//! Removes the `:authority` field from the requests of one HTTP/2 connection if its value is not a valid
+//! host.
 //!
-//! gRPC clients put their whole target into that field, such as `#initially=[http://a:1]` or `/run/etcd.sock`. etcd ignores the
-//! value, but the `h2` crate resets the stream. h2 does accept a request without the field. So the field is removed, and not
-//! replaced: no request gets a host that its client did not send. The upstream report is
-//! <https://github.com/hyperium/h2/pull/487>.
+//! gRPC clients put their whole target into that field, such as `#initially=[http://a:1]` or
+//! `/run/etcd.sock`. etcd ignores the value, but the `h2` crate resets the stream. h2 does accept a request
+//! without the field. So the field is removed, and not replaced: no request gets a host that its client did
+//! not send. The upstream report is <https://github.com/hyperium/h2/pull/487>.
 //!
-//! Header blocks are encoded with HPACK (RFC 7541). A field is either the index of a table entry, or a literal, which may be
-//! added to the table as its newest entry (index 62). A removed literal enters the client's table but not h2's, so the filter
-//! lowers the indices of older entries:
+//! Header blocks are encoded with HPACK (RFC 7541). A field is either the index of a table entry, or a
+//! literal, which may be added to the table as its newest entry (index 62). A removed literal enters the
+//! client's table but not h2's, so the filter lowers the indices of older entries:
 //!
 //! ```text
 //! 41 02 "/a"        :authority /a, becomes entry 62    removed
@@ -17,8 +18,9 @@
 //! ```
 //!
 //! # Invariants
-//! * Indices count from the newest entry, and h2's table holds a subset of the entries that the client has added. So h2 still
-//!   has every entry that the client may refer to, and the filter need not track sizes or evictions.
+//! * Indices count from the newest entry, and h2's table holds a subset of the entries that the client has
+//!   added. So h2 still has every entry that the client may refer to, and the filter need not track sizes or
+//!   evictions.
 //! * Only the value of a literal `:authority` is decoded. Most clients send one for each connection.
 //! * A block never grows.
 
@@ -44,8 +46,8 @@ const NAME: &[u8] = b":authority";
 /// `NAME` in Huffman code. A string has only one such encoding.
 const NAME_IN_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 
-/// Removes invalid `:authority` fields from the header blocks of one connection. It tracks the client's HPACK dynamic table in
-/// bit sets, with one bit for each entry. The lowest bit is the newest entry.
+/// Removes invalid `:authority` fields from the header blocks of one connection. It tracks the client's HPACK
+/// dynamic table in bit sets, with one bit for each entry. The lowest bit is the newest entry.
 #[derive(Debug, Default)]
 pub(super) struct AuthorityFilter {
     /// One bit for each table entry whose name is `:authority`.
@@ -55,13 +57,13 @@ pub(super) struct AuthorityFilter {
 }
 
 impl AuthorityFilter {
-    /// Appends the header block `block` to `output`, without its invalid `:authority` fields. Returns `None` if the block is
-    /// malformed.
+    /// Appends the header block `block` to `output`, without its invalid `:authority` fields. Returns `None`
+    /// if the block is malformed.
     pub(super) fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Option<()> {
         while let Some(&first) = block.first() {
             match first {
-                // Fast path: a field that is a one-byte index, other than `AUTHORITY_INDEX`, is copied unchanged as long as no
-                // table entry was removed.
+                // Fast path: a field that is a one-byte index, other than `AUTHORITY_INDEX`, is copied
+                // unchanged as long as no table entry was removed.
                 0x82..=0xfe if self.removed == 0 => output.push(*block.split_off_first()?),
                 0x80.. => {
                     let index = take_integer(&mut block, 0x7f)?;
@@ -83,8 +85,8 @@ impl AuthorityFilter {
         Some(())
     }
 
-    /// Copies one literal field from `block` to `output`, unless it is an invalid `:authority`. Returns whether the field is an
-    /// `:authority`, and whether it was removed.
+    /// Copies one literal field from `block` to `output`, unless it is an invalid `:authority`. Returns
+    /// whether the field is an `:authority`, and whether it was removed.
     fn filter_literal(&self, block: &mut &[u8], mask: u8, output: &mut Vec<u8>) -> Option<(bool, bool)> {
         let kind = block.first()? & !mask;
         let index = take_integer(block, mask)?;
@@ -105,15 +107,16 @@ impl AuthorityFilter {
         Some((is_authority, is_removed))
     }
 
-    /// Converts an index in the client's table to the index of the same entry in h2's table, which lacks the removed entries.
+    /// Converts an index in the client's table to the index of the same entry in h2's table, which lacks the
+    /// removed entries.
     fn lowered(&self, index: u32) -> Option<u32> {
         let newer = bit_of(index)?.saturating_sub(1);
         Some(index - (self.removed & newer).count_ones())
     }
 }
 
-/// Returns the bit that represents a table entry in the filter's bit sets. It is 0 for an entry of the static table, and `None`
-/// if the index is beyond the largest possible table.
+/// Returns the bit that represents a table entry in the filter's bit sets. It is 0 for an entry of the static
+/// table, and `None` if the index is beyond the largest possible table.
 fn bit_of(index: u32) -> Option<u128> {
     index.checked_sub(NEWEST_INDEX).map_or(Some(0), |age| 1_u128.checked_shl(age))
 }
@@ -146,8 +149,8 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Removes an HPACK integer from the front of `block`. `mask` selects the bits of the first byte that belong to the integer.
-/// Like h2, this function accepts at most five bytes.
+/// Removes an HPACK integer from the front of `block`. `mask` selects the bits of the first byte that belong
+/// to the integer. Like h2, this function accepts at most five bytes.
 fn take_integer(block: &mut &[u8], mask: u8) -> Option<u32> {
     let mut value = u32::from(block.split_off_first()? & mask);
     if value < u32::from(mask) {
@@ -163,8 +166,8 @@ fn take_integer(block: &mut &[u8], mask: u8) -> Option<u32> {
     None
 }
 
-/// Appends `value` as an HPACK integer. `mask` selects the bits of the first byte that belong to the integer, and `kind`
-/// supplies that byte's other bits.
+/// Appends `value` as an HPACK integer. `mask` selects the bits of the first byte that belong to the integer,
+/// and `kind` supplies that byte's other bits.
 pub(super) fn put_integer(output: &mut Vec<u8>, kind: u8, mask: u8, value: u32) {
     let low_byte = |value: u32| value.to_le_bytes()[0];
     let Some(mut rest) = value.checked_sub(u32::from(mask)) else {

@@ -1,9 +1,9 @@
 //! Makes gRPC clients back off while they exceed the connection limit.
 //!
-//! A gRPC client redials at once if an established connection is closed. It backs off only if the connection ends
-//! before the server's SETTINGS. But a gRPC probe waits for those SETTINGS too, and until then it looks like any other
-//! client. It differs in that it closes its connection itself. So this module remembers the addresses whose connections
-//! the node had to close, and serves only a few of their redials.
+//! A gRPC client redials at once if an established connection is closed. It backs off only if the connection
+//! ends before the server's SETTINGS. But a gRPC probe waits for those SETTINGS too, and until then it looks
+//! like any other client. It differs in that it closes its connection itself. So this module remembers the
+//! addresses whose connections the node had to close, and serves only a few of their redials.
 //!
 //! # Invariants
 //! - This module sees only HTTP/2 connections beyond the connection limit.
@@ -24,18 +24,21 @@ use tokio::time::{Instant, timeout};
 use super::HTTP2_PREFACE;
 use super::frames::HEADERS;
 
-/// The most redials that are served at a time. Each lasts two seconds, so they cost eight handshakes a second.
+/// The most redials that are served at a time. Each lasts two seconds, so they cost eight handshakes a
+/// second.
 const REDIALS_MAX_COUNT: usize = 16;
 
 const _: () = assert!(REDIALS_MAX_COUNT * 4 <= HTTP_PROBES_MAX_COUNT);
 
-/// For how long an address's connections count as redials. gRPC reaches its longest pause in half of this time.
+/// For how long an address's connections count as redials. gRPC reaches its longest pause in half of this
+/// time.
 const REDIAL_SOURCE_TTL_MS: u64 = 600_000;
 
 /// The most addresses that are remembered. They take about a megabyte.
 const REDIAL_SOURCES_MAX_COUNT: usize = 8_192;
 
-/// Time in which a request must follow the preface. It needs no round trip, and waiting takes a slot from probes.
+/// Time in which a request must follow the preface. It needs no round trip, and waiting takes a slot from
+/// probes.
 const EARLY_REQUEST_TIMEOUT_MS: u64 = 250;
 
 /// The most bytes that may precede that request. Clients send about a hundred.
@@ -61,8 +64,8 @@ impl Backoff {
         Self { closed_at: Mutex::default(), redials: Semaphore::new(REDIALS_MAX_COUNT) }
     }
 
-    /// Returns `None` if the caller must close the connection without sending anything. `received` has the connection's
-    /// first bytes, and whatever is read from `read` is appended to it.
+    /// Returns `None` if the caller must close the connection without sending anything. `received` has the
+    /// connection's first bytes, and whatever is read from `read` is appended to it.
     pub(super) async fn admit(
         &self,
         source: Source,

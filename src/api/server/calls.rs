@@ -1,8 +1,8 @@
 //! Runs the short calls of an HTTP/2 connection in the connection's own task.
 //!
-//! With a task for each call, threads wake each other for every request and contend for the connection's lock. Here the
-//! calls that are ready together cost one wake-up, and their responses leave in one write. Busy streams and long replies
-//! move to tasks of their own, so they can use other cores.
+//! With a task for each call, threads wake each other for every request and contend for the connection's
+//! lock. Here the calls that are ready together cost one wake-up, and their responses leave in one write.
+//! Busy streams and long replies move to tasks of their own, so they can use other cores.
 
 use std::panic::AssertUnwindSafe;
 
@@ -11,13 +11,14 @@ use futures::{FutureExt, StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::task::coop;
 
-/// How often a call is polled in its connection's task before it moves to a task of its own. A put or a get takes two to five polls.
+/// How often a call is polled in its connection's task before it moves to a task of its own. A put or a get
+/// takes two to five polls.
 const SHARED_POLLS_MAX_COUNT: usize = 8;
 
 type Call = BoxFuture<'static, ()>;
 
-/// The executor to which hyper passes the calls of one HTTP/2 connection. It queues them for the connection's own task. The
-/// queue needs no limit, because the connection's stream limit bounds it.
+/// The executor to which hyper passes the calls of one HTTP/2 connection. It queues them for the connection's
+/// own task. The queue needs no limit, because the connection's stream limit bounds it.
 #[derive(Clone)]
 pub(super) struct Calls(mpsc::UnboundedSender<Call>);
 
@@ -39,7 +40,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Calls {
 
 async fn run(mut call: Call) {
     for _ in 0..SHARED_POLLS_MAX_COUNT {
-        // Once this task has used up Tokio's cooperative budget, a poll makes no progress. The call then gets a task of its own.
+        // Once this task has used up Tokio's cooperative budget, a poll makes no progress. The call then gets
+        // a task of its own.
         if !coop::has_budget_remaining() {
             break;
         }

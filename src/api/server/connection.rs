@@ -1,20 +1,23 @@
 //! Decides which connections are admitted, and holds the state that the requests of a connection share.
 //!
-//! Each admitted connection takes a slot, which counts it against the connection limit. A connection from another machine counts
-//! as unauthenticated until one of its requests is authorized. Unauthenticated connections must not use up the slots, because
-//! health probes and clients with a token need them.
+//! Each admitted connection takes a slot, which counts it against the connection limit. A connection from
+//! another machine counts as unauthenticated until one of its requests is authorized. Unauthenticated
+//! connections must not use up the slots, because health probes and clients with a token need them.
 //!
 //! # Invariants
-//! - The number of slots is derived from the limits on open files and memory. One source address may take all but a sixteenth of
-//!   the slots. All loopback addresses together count as one source.
-//! - Unauthenticated connections may take `HTTP_UNAUTHENTICATED_MAX_COUNT` slots, but at most half of all slots. One source may
-//!   have `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` such connections, and its further ones are closed.
-//! - [Known addresses](super::known_sources) are those from which a client has authenticated before. Their unauthenticated
-//!   connections have a separate quota: half of the remaining slots. Once it is used up, the limits above apply to them too.
-//! - If no slot is left, a new connection is still served briefly: for one request, or for two seconds of HTTP/2. A health probe
-//!   thus gets its answer, and any other client gets an error that names the limit.
-//! - Only the newest `HTTP_PROBES_MAX_COUNT` of these brief connections stay open, because a probe sends its request at once. A
-//!   few more may stay open until an operator's request on them, such as a backup, is answered.
+//! - The number of slots is derived from the limits on open files and memory. One source address may take all
+//!   but a sixteenth of the slots. All loopback addresses together count as one source.
+//! - Unauthenticated connections may take `HTTP_UNAUTHENTICATED_MAX_COUNT` slots, but at most half of all
+//!   slots. One source may have `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` such connections, and its further
+//!   ones are closed.
+//! - [Known addresses](super::known_sources) are those from which a client has authenticated before. Their
+//!   unauthenticated connections have a separate quota: half of the remaining slots. Once it is used up, the
+//!   limits above apply to them too.
+//! - If no slot is left, a new connection is still served briefly: for one request, or for two seconds of
+//!   HTTP/2. A health probe thus gets its answer, and any other client gets an error that names the limit.
+//! - Only the newest `HTTP_PROBES_MAX_COUNT` of these brief connections stay open, because a probe sends its
+//!   request at once. A few more may stay open until an operator's request on them, such as a backup, is
+//!   answered.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,46 +36,50 @@ use super::tls::ClientCertificate;
 use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
-/// Maximum number of unauthenticated connections: those from other machines that have not sent an authorized request yet. It
-/// keeps the rest of the connection limit free for clients that have a token.
+/// Maximum number of unauthenticated connections: those from other machines that have not sent an authorized
+/// request yet. It keeps the rest of the connection limit free for clients that have a token.
 const HTTP_UNAUTHENTICATED_MAX_COUNT: usize = 2_048;
 
-/// Maximum number of unauthenticated connections from one address. It is far more than a client opens at once, yet it takes
-/// eight addresses to reach `HTTP_UNAUTHENTICATED_MAX_COUNT`.
+/// Maximum number of unauthenticated connections from one address. It is far more than a client opens at
+/// once, yet it takes eight addresses to reach `HTTP_UNAUTHENTICATED_MAX_COUNT`.
 pub(crate) const HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: usize = 256;
 
 const _: () = assert!(HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT * 8 <= HTTP_UNAUTHENTICATED_MAX_COUNT);
 
-/// Number of concurrent gRPC health calls that are reserved for each connection: enough for one watch and one check.
+/// Number of concurrent gRPC health calls that are reserved for each connection: enough for one watch and one
+/// check.
 const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
 
-/// A limit is logged again if no connection has hit it for this long. gRPC clients retry about every two minutes.
+/// A limit is logged again if no connection has hit it for this long. gRPC clients retry about every two
+/// minutes.
 const LIMIT_LOG_QUIET_MS: u64 = 300_000;
 
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
-/// Counts the node's client connections against their limits. Each admitted connection holds a slot until it closes.
+/// Counts the node's client connections against their limits. Each admitted connection holds a slot until it
+/// closes.
 pub(crate) struct ConnectionSlots {
     max_count: usize,
     all: ConnectionLimit,
     unauthenticated: ConnectionLimit,
     known: Arc<KnownSources>,
-    /// The cancellation tokens of the connections that got no slot and are served only briefly, the oldest first. Cancelling a
-    /// token closes its connection, and a connection that ends cancels its token.
+    /// The cancellation tokens of the connections that got no slot and are served only briefly, the oldest
+    /// first. Cancelling a token closes its connection, and a connection that ends cancels its token.
     probes: VecDeque<CancellationToken>,
 }
 
 /// Whether a new connection gets a slot within the connection limit, or is served only briefly.
 pub(crate) enum ConnectionSlot {
-    /// The connection is within the limit, and holds `slot`. If it comes from another machine, it also holds a slot of the
-    /// separate limit on unauthenticated connections, until one of its requests is authorized.
+    /// The connection is within the limit, and holds `slot`. If it comes from another machine, it also holds
+    /// a slot of the separate limit on unauthenticated connections, until one of its requests is authorized.
     Granted { slot: Slot, unauthenticated: Option<Slot> },
-    /// The connection limit is reached. The connection is served only briefly, which is enough for a health probe. Cancelling
-    /// this token closes it.
+    /// The connection limit is reached. The connection is served only briefly, which is enough for a health
+    /// probe. Cancelling this token closes it.
     ForProbe(CancellationToken),
 }
 
-/// When each of the few connection limits was last hit. The log names a limit once, however long clients retry.
+/// When each of the few connection limits was last hit. The log names a limit once, however long clients
+/// retry.
 #[derive(Default)]
 pub(super) struct LimitsHit(HashMap<String, Instant>);
 
@@ -88,13 +95,13 @@ impl LimitsHit {
 #[derive(Debug)]
 pub(crate) enum Channel {
     Plain,
-    /// A Unix socket. The permissions of the socket's file decide who may connect, so the client needs no token to read and
-    /// write keys.
+    /// A Unix socket. The permissions of the socket's file decide who may connect, so the client needs no
+    /// token to read and write keys.
     Unix,
     /// TCP with TLS. The client's certificate is present if the node requires client certificates.
     Tls(Option<ClientCertificate>),
-    /// A tunnel from the command `aspen connect`. `key` is that command's public key, and `listen` is the address on which it
-    /// accepts local clients.
+    /// A tunnel from the command `aspen connect`. `key` is that command's public key, and `listen` is the
+    /// address on which it accepts local clients.
     Tunnel {
         key: PublicKey,
         listen: SocketAddr,
@@ -105,41 +112,44 @@ pub(crate) enum Channel {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
-    /// Whether the node serves TLS on its main client address, `http_addr`. This connection may have arrived another way, without TLS.
+    /// Whether the node serves TLS on its main client address, `http_addr`. This connection may have arrived
+    /// another way, without TLS.
     pub(crate) node_has_tls: bool,
     pub(crate) caller: SocketOwner,
     /// The client's address, or `None` if the connection comes from this machine or through a tunnel.
     pub(crate) origin: Option<Origin>,
-    /// Counts this connection against the limit on unauthenticated connections. It is `Some` only for a connection from another
-    /// machine, and only until one of its requests is authorized.
+    /// Counts this connection against the limit on unauthenticated connections. It is `Some` only for a
+    /// connection from another machine, and only until one of its requests is authorized.
     unauthenticated: Mutex<Option<Slot>>,
-    /// Signals that this connection is authenticated. It is cancelled once a request on it was authorized, or the client has
-    /// presented a certificate.
+    /// Signals that this connection is authenticated. It is cancelled once a request on it was authorized, or
+    /// the client has presented a certificate.
     pub(crate) authenticated: CancellationToken,
-    /// Whether the connection exceeds the node's connection limit. It is then served only briefly, which is enough for a health probe.
+    /// Whether the connection exceeds the node's connection limit. It is then served only briefly, which is
+    /// enough for a health probe.
     pub(crate) is_for_probe: bool,
-    /// Set if this connection exceeds the connection limit, but has taken one of the extra slots that are reserved for
-    /// operators' requests.
+    /// Set if this connection exceeds the connection limit, but has taken one of the extra slots that are
+    /// reserved for operators' requests.
     pub(crate) operator_slot: Arc<OnceLock<OwnedSemaphorePermit>>,
-    /// A semaphore with one permit, which lets this connection run one login even if the node's login limit is reached. While a
-    /// login holds the permit, an unauthenticated HTTP/2 connection is not closed at its timeout.
+    /// A semaphore with one permit, which lets this connection run one login even if the node's login limit
+    /// is reached. While a login holds the permit, an unauthenticated HTTP/2 connection is not closed at its
+    /// timeout.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    /// How many bytes of this connection's allowance its calls are using. The allowance is the memory that was reserved for
-    /// those calls when the connection was accepted.
+    /// How many bytes of this connection's allowance its calls are using. The allowance is the memory that
+    /// was reserved for those calls when the connection was accepted.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
-    /// Once cancelled, makes the node read this connection's large request bodies even while they wait for memory. It is
-    /// cancelled when one body stalls while another waits for memory, because the waiting body's unread frames may be blocking
-    /// the stalled one.
+    /// Once cancelled, makes the node read this connection's large request bodies even while they wait for
+    /// memory. It is cancelled when one body stalls while another waits for memory, because the waiting
+    /// body's unread frames may be blocking the stalled one.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
-    /// Set once the client has begun to download a backup or a snapshot on this connection. The connection then has a longer
-    /// write timeout.
+    /// Set once the client has begun to download a backup or a snapshot on this connection. The connection
+    /// then has a longer write timeout.
     pub(crate) has_backup: AtomicBool,
 }
 
-/// The most connections that one address may have, out of `max_count`. One address may have nearly all, as a proxy needs, but a
-/// sixteenth remains for other clients.
+/// The most connections that one address may have, out of `max_count`. One address may have nearly all, as a
+/// proxy needs, but a sixteenth remains for other clients.
 fn of_source_max_count(max_count: usize) -> usize {
     max_count - max_count / 16
 }
@@ -178,8 +188,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// Admits a new connection from `addr`, either within the connection limit or only briefly. Returns `None` if it must be
-    /// closed, because that address has too many unauthenticated connections.
+    /// Admits a new connection from `addr`, either within the connection limit or only briefly. Returns
+    /// `None` if it must be closed, because that address has too many unauthenticated connections.
     pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionSlot> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
@@ -196,8 +206,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// Counts a connection from an `aspen connect` tunnel against the connection limit. `key` is the public key of the tunnel's
-    /// client. Returns `None` if the limit is reached.
+    /// Counts a connection from an `aspen connect` tunnel against the connection limit. `key` is the public
+    /// key of the tunnel's client. Returns `None` if the limit is reached.
     pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Slot> {
         self.all.take(Source::Client(key))
     }
@@ -235,7 +245,8 @@ impl Connection {
         }
     }
 
-    /// Sets how the connection reaches the node. If `channel` has a client certificate, also marks the connection as authenticated.
+    /// Sets how the connection reaches the node. If `channel` has a client certificate, also marks the
+    /// connection as authenticated.
     pub(crate) fn over(self, channel: Channel) -> Self {
         if matches!(channel, Channel::Tls(Some(_))) {
             self.note_authenticated();
@@ -257,17 +268,17 @@ impl Connection {
         self.health_calls.available_permits() < OWN_HEALTH_CALLS_MAX_COUNT
     }
 
-    /// Returns whether the connection may stay open while it is idle. An authenticated or local connection always may. Any other
-    /// connection needs one of the slots that are reserved for addresses from which a client has authenticated before. This call
-    /// tries to take such a slot.
+    /// Returns whether the connection may stay open while it is idle. An authenticated or local connection
+    /// always may. Any other connection needs one of the slots that are reserved for addresses from which a
+    /// client has authenticated before. This call tries to take such a slot.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(slot) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
     }
 
-    /// Marks the connection as authenticated, because one of its requests was authorized. The limits on unauthenticated
-    /// connections then no longer count it or apply to it.
+    /// Marks the connection as authenticated, because one of its requests was authorized. The limits on
+    /// unauthenticated connections then no longer count it or apply to it.
     pub(crate) fn note_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
             self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).take();

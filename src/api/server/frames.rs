@@ -1,13 +1,14 @@
 //! Filters the frames that an HTTP/2 client sends, so that h2 accepts what etcd accepts.
 //!
-//! Header blocks are collected, passed through the [`AuthorityFilter`], and framed again without padding and priority,
-//! which h2 ignores. Empty DATA frames that do not end their stream are dropped: they mean nothing, and h2 closes a
-//! connection after 100 of them. All other frames pass unchanged, and h2 validates them.
+//! Header blocks are collected, passed through the [`AuthorityFilter`], and framed again without padding and
+//! priority, which h2 ignores. Empty DATA frames that do not end their stream are dropped: they mean nothing,
+//! and h2 closes a connection after 100 of them. All other frames pass unchanged, and h2 validates them.
 //!
 //! # Invariants
 //! * The output does not depend on how the input is split.
 //! * At most `BLOCK_MAX_BYTES` are held back.
-//! * After a malformed header block nothing more is passed on, and h2 ends the connection with PROTOCOL_ERROR.
+//! * After a malformed header block nothing more is passed on, and h2 ends the connection with
+//!   PROTOCOL_ERROR.
 
 use super::HTTP2_PREFACE;
 use super::authority::AuthorityFilter;
@@ -16,12 +17,13 @@ use crate::HTTP_HEADER_MAX_BYTES;
 /// Maximum payload of an HTTP/2 frame. It is the protocol's default.
 pub(super) const FRAME_MAX_BYTES: u32 = 16 * 1024;
 
-/// Maximum total size of the frames that carry one header block, including their frame headers. A larger block ends the
-/// connection, as it would in h2. If a request's headers are too large but below this size, h2 answers with status 431.
+/// Maximum total size of the frames that carry one header block, including their frame headers. A larger
+/// block ends the connection, as it would in h2. If a request's headers are too large but below this size, h2
+/// answers with status 431.
 pub(super) const BLOCK_MAX_BYTES: usize = 4 * HTTP_HEADER_MAX_BYTES;
 
-/// Capacity to which the buffers for filtered frames and header blocks shrink after each use. Ordinary requests fit, so they
-/// allocate nothing.
+/// Capacity to which the buffers for filtered frames and header blocks shrink after each use. Ordinary
+/// requests fit, so they allocate nothing.
 pub(super) const KEPT_BUFFER_BYTES: usize = 2 * 1024;
 
 const HEAD_BYTES: usize = 9;
@@ -74,19 +76,22 @@ enum Next {
 
 const NEXT_FRAME: Next = Next::Head { bytes: [0; HEAD_BYTES], filled: 0 };
 
-/// Filters the frames that the client sends on one HTTP/2 connection. Its input must begin with the HTTP/2 connection preface.
+/// Filters the frames that the client sends on one HTTP/2 connection. Its input must begin with the HTTP/2
+/// connection preface.
 #[derive(Debug)]
 pub(super) struct FrameFilter {
     next: Next,
-    /// The frame header of the HEADERS frame that opened the current header block. It is `None` between blocks.
+    /// The frame header of the HEADERS frame that opened the current header block. It is `None` between
+    /// blocks.
     opening: Option<Head>,
     /// The total size of the current header block's frames so far.
     framed_bytes: usize,
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// The number of frames that the filter has seen, minus those that the connection's reader has passed to h2 in full batches.
-    /// The reader uses it to limit the batch size, and yields to other tasks after each full batch.
+    /// The number of frames that the filter has seen, minus those that the connection's reader has passed to
+    /// h2 in full batches. The reader uses it to limit the batch size, and yields to other tasks after each
+    /// full batch.
     pub(super) frames_count: usize,
 }
 
@@ -103,8 +108,8 @@ impl FrameFilter {
         }
     }
 
-    /// Skips the next `length` bytes of input if they all pass unchanged, and returns whether it did. The caller can then give
-    /// those bytes to h2 without copying them.
+    /// Skips the next `length` bytes of input if they all pass unchanged, and returns whether it did. The
+    /// caller can then give those bytes to h2 without copying them.
     pub(super) fn try_skip(&mut self, length: usize) -> bool {
         let Next::Passed { left } = &mut self.next else { return false };
         left.checked_sub(length).map(|rest| *left = rest).is_some()
@@ -115,8 +120,8 @@ impl FrameFilter {
         if self.try_filter(input, output).is_none() {
             tracing::debug!("an HTTP/2 client sent a frame or header block that is malformed or too large");
             self.next = Next::Discarded;
-            // Make h2 end the connection, by giving it a CONTINUATION frame without a preceding HEADERS frame. h2 answers that
-            // with GOAWAY.
+            // Make h2 end the connection, by giving it a CONTINUATION frame without a preceding HEADERS
+            // frame. h2 answers that with GOAWAY.
             Head { length: 0, kind: CONTINUATION, flags: END_HEADERS, stream: 1 }.put(output);
         }
     }

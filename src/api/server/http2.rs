@@ -1,13 +1,15 @@
-//! Configures an HTTP/2 connection, and provides the reader through which the `h2` crate gets the client's bytes.
+//! Configures an HTTP/2 connection, and provides the reader through which the `h2` crate gets the client's
+//! bytes.
 //!
-//! h2's default limits against floods would close the connections of ordinary clients, and hyper cannot raise those limits after
-//! a connection has authenticated. So the limits are high for every connection. Instead, the reader throttles a connection until
-//! it has authenticated.
+//! h2's default limits against floods would close the connections of ordinary clients, and hyper cannot raise
+//! those limits after a connection has authenticated. So the limits are high for every connection. Instead,
+//! the reader throttles a connection until it has authenticated.
 //!
 //! # Invariants
-//! * Request bytes that no handler has read take at most [`MemorySizes::stream_window_bytes`] for each stream, and
-//!   `CONNECTION_WINDOW_BYTES` for each connection.
-//! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each `UNAUTHENTICATED_PAUSE_MS`.
+//! * Request bytes that no handler has read take at most [`MemorySizes::stream_window_bytes`] for each
+//!   stream, and `CONNECTION_WINDOW_BYTES` for each connection.
+//! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each
+//!   `UNAUTHENTICATED_PAUSE_MS`.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -32,45 +34,48 @@ use crate::HTTP_HEADER_MAX_BYTES;
 /// How long an HTTP/2 client may send nothing before the node pings it.
 const PING_INTERVAL_MS: u64 = 30_000;
 
-/// Time in which a client must answer a ping. It is long, because the client may be short of CPU and have megabytes of replies
-/// to read before it sees the ping. A client may also pause while it downloads a backup.
+/// Time in which a client must answer a ping. It is long, because the client may be short of CPU and have
+/// megabytes of replies to read before it sees the ping. A client may also pause while it downloads a backup.
 const PING_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS;
 
-/// An HTTP/2 connection's limit on concurrent streams is its flow-control window divided by this size. That window is normally
-/// the node's memory budget for open calls. Each call reserves more than this size, so the memory runs out before the stream
-/// limit is reached. That is intended: a call without memory gets an error, whereas a client at the stream limit would wait
-/// silently.
+/// An HTTP/2 connection's limit on concurrent streams is its flow-control window divided by this size. That
+/// window is normally the node's memory budget for open calls. Each call reserves more than this size, so the
+/// memory runs out before the stream limit is reached. That is intended: a call without memory gets an error,
+/// whereas a client at the stream limit would wait silently.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
-/// How many frames are passed to h2 before the connection's task yields. Without this limit, h2 would read thousands of frames
-/// before memory is reserved for any of their calls.
+/// How many frames are passed to h2 before the connection's task yields. Without this limit, h2 would read
+/// thousands of frames before memory is reserved for any of their calls.
 const FRAMES_PER_TURN_COUNT: usize = 64;
 
-/// Maximum number of streams that the node may reset over a connection's lifetime because of unusable frames. The limit is high
-/// because ordinary clients cause such resets too, for example by sending the body of a call that was already refused.
+/// Maximum number of streams that the node may reset over a connection's lifetime because of unusable frames.
+/// The limit is high because ordinary clients cause such resets too, for example by sending the body of a
+/// call that was already refused.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// The largest flow-control window of a connection, which limits the unread bytes of all its streams. It is the maximum that
-/// HTTP/2 allows. A node with little memory lowers the window to its memory budget for open calls.
+/// The largest flow-control window of a connection, which limits the unread bytes of all its streams. It is
+/// the maximum that HTTP/2 allows. A node with little memory lowers the window to its memory budget for open
+/// calls.
 ///
 /// The window must be large for two reasons:
 ///
-/// - Request bodies that wait for memory must not fill the window, because that would block other bodies. They cannot fill even
-///   the lowered window.
-/// - h2 counts each unread small frame as 256 bytes, and closes the connection if such frames take half of the window.
+/// - Request bodies that wait for memory must not fill the window, because that would block other bodies.
+///   They cannot fill even the lowered window.
+/// - h2 counts each unread small frame as 256 bytes, and closes the connection if such frames take half of
+///   the window.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
 
-/// How many bytes are read from an unauthenticated connection before reading pauses. This throttling ends as soon as one of the
-/// connection's requests is authorized.
+/// How many bytes are read from an unauthenticated connection before reading pauses. This throttling ends as
+/// soon as one of the connection's requests is authorized.
 pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 
-/// How long reading from an unauthenticated connection pauses after each `UNAUTHENTICATED_BURST_BYTES`. This limits the
-/// connection to less than a megabyte per second. An unauthenticated request's body stays buffered for at most a second, so the
-/// connection buffers less than a megabyte of bodies.
+/// How long reading from an unauthenticated connection pauses after each `UNAUTHENTICATED_BURST_BYTES`. This
+/// limits the connection to less than a megabyte per second. An unauthenticated request's body stays buffered
+/// for at most a second, so the connection buffers less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
-/// Returns hyper's builder for an HTTP/2 connection, configured with this node's limits. The connection must read its input
-/// through a [`Reader`].
+/// Returns hyper's builder for an HTTP/2 connection, configured with this node's limits. The connection must
+/// read its input through a [`Reader`].
 pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
     let window_bytes = CONNECTION_WINDOW_BYTES.min(memory.open_bytes);
     let streams_max_count = window_bytes / BYTES_PER_STREAM;
@@ -81,8 +86,8 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
         .keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
         .keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
         .max_concurrent_streams(u32::try_from(streams_max_count).expect("it is less than the window"))
-        // Allow as many pending resets as there are streams. A client may reset all its streams while the node is paused, and h2
-        // must not mistake that for a flood and close the connection.
+        // Allow as many pending resets as there are streams. A client may reset all its streams while the
+        // node is paused, and h2 must not mistake that for a flood and close the connection.
         .max_pending_accept_reset_streams(streams_max_count)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
         .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))
@@ -94,8 +99,8 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
     builder
 }
 
-/// The reader from which h2 gets a client's bytes. It passes them through a [`FrameFilter`], delivers the frames in batches, and
-/// throttles an unauthenticated connection.
+/// The reader from which h2 gets a client's bytes. It passes them through a [`FrameFilter`], delivers the
+/// frames in batches, and throttles an unauthenticated connection.
 pub(super) struct Reader<R> {
     inner: R,
     inflow: Arc<Inflow>,
@@ -116,8 +121,8 @@ struct Throttle {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    /// Creates a reader of `inner` that counts the received bytes in `inflow`. If `throttled_until` is given, reading is
-    /// rate-limited until that token is cancelled.
+    /// Creates a reader of `inner` that counts the received bytes in `inflow`. If `throttled_until` is given,
+    /// reading is rate-limited until that token is cancelled.
     pub(super) fn new(inner: R, inflow: Arc<Inflow>, throttled_until: Option<CancellationToken>) -> Self {
         let throttle =
             throttled_until.map(|authenticated| Throttle { authenticated, read_bytes: 0, pause: None });
@@ -143,8 +148,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads and filters input into `self.output` until there is some output, or the input ends. The output needs this buffer of
-    /// its own, because the filter emits a whole header block at once, and h2's buffer may have room for only a few bytes.
+    /// Reads and filters input into `self.output` until there is some output, or the input ends. The output
+    /// needs this buffer of its own, because the filter emits a whole header block at once, and h2's buffer
+    /// may have room for only a few bytes.
     fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut space = [MaybeUninit::uninit(); FRAME_MAX_BYTES as usize];
         while self.output.is_empty() {

@@ -1,11 +1,13 @@
 //! Lets an authenticated HTTP/1.1 connection idle between requests, as etcd does.
 //!
-//! hyper has a single timeout that covers both the idle time and the arrival of the next request's headers. This module gives
-//! hyper a timer for that timeout which does not start while an authenticated connection is idle.
+//! hyper has a single timeout that covers both the idle time and the arrival of the next request's headers.
+//! This module gives hyper a timer for that timeout which does not start while an authenticated connection is
+//! idle.
 //!
 //! # Invariants
 //! * On an unauthenticated connection, the timeout covers the idle time and the headers together.
-//! * On an authenticated connection, the timeout starts with the first byte that arrives after the last response.
+//! * On an authenticated connection, the timeout starts with the first byte that arrives after the last
+//!   response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,8 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
 
-/// The timer that hyper uses to time out the arrival of request headers on one connection. It does not run while an
-/// authenticated connection is idle. hyper's HTTP/1 server uses its timer for nothing else.
+/// The timer that hyper uses to time out the arrival of request headers on one connection. It does not run
+/// while an authenticated connection is idle. hyper's HTTP/1 server uses its timer for nothing else.
 #[derive(Clone)]
 pub(super) struct HeadTimer(Arc<State>);
 
@@ -30,14 +32,14 @@ struct State {
 }
 
 impl HeadTimer {
-    /// Creates the timer for a new connection. Once the token `authenticated` is cancelled, the connection's idle time no longer
-    /// counts toward the timeout.
+    /// Creates the timer for a new connection. Once the token `authenticated` is cancelled, the connection's
+    /// idle time no longer counts toward the timeout.
     pub(super) fn new(authenticated: CancellationToken) -> Self {
         Self(Arc::new(State { authenticated, is_receiving: AtomicBool::new(true) }))
     }
 
-    /// Joins `read` and `write` into one stream that reports each read and write to this timer. hyper must use that stream, so
-    /// that the timer knows when the connection is idle.
+    /// Joins `read` and `write` into one stream that reports each read and write to this timer. hyper must
+    /// use that stream, so that the timer knows when the connection is idle.
     pub(super) fn observe<R: AsyncRead, W: AsyncWrite>(
         &self,
         read: R,
@@ -76,8 +78,8 @@ impl Future for HeadTimeout {
         let Self { state, timeout, running } = self.get_mut();
         let is_idle = running.is_none() && !state.is_receiving.load(Ordering::Relaxed);
         if is_idle && state.authenticated.is_cancelled() {
-            // No waker is needed here. The socket wakes the task when bytes arrive, and hyper polls this timer again after each
-            // read that leaves the headers incomplete.
+            // No waker is needed here. The socket wakes the task when bytes arrive, and hyper polls this
+            // timer again after each read that leaves the headers incomplete.
             return Poll::Pending;
         }
         running.get_or_insert_with(|| Box::pin(tokio::time::sleep(*timeout))).as_mut().poll(context)

@@ -1,13 +1,14 @@
-//! Counts the bytes that an HTTP/2 connection receives. Several request bodies can share the connection, so one body may get no
-//! data while others do. While the count keeps growing, that body may be waiting for its turn rather than stalled.
+//! Counts the bytes that an HTTP/2 connection receives. Several request bodies can share the connection, so
+//! one body may get no data while others do. While the count keeps growing, that body may be waiting for its
+//! turn rather than stalled.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// Tracks how many bytes and which request bodies have arrived on one HTTP/2 connection. The byte count also serves as a clock:
-/// a body that began at a higher count began later.
+/// Tracks how many bytes and which request bodies have arrived on one HTTP/2 connection. The byte count also
+/// serves as a clock: a body that began at a higher count began later.
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     bytes: AtomicU64,
@@ -22,8 +23,8 @@ impl Inflow {
         *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 
-    /// Clears the pause that `pause_until` has requested, and returns its end time. Returns `None` if no pause was requested or
-    /// its end has passed.
+    /// Clears the pause that `pause_until` has requested, and returns its end time. Returns `None` if no
+    /// pause was requested or its end has passed.
     pub(crate) fn take_pause(&self) -> Option<Instant> {
         self.paused_until
             .lock()
@@ -40,12 +41,14 @@ impl Inflow {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Records that a request body has arrived completely. `start` is the connection's byte count when that body began.
+    /// Records that a request body has arrived completely. `start` is the connection's byte count when that
+    /// body began.
     pub(crate) fn note_complete(&self, start: u64) {
         self.last_complete_start.fetch_max(start, Ordering::Relaxed);
     }
 
-    /// Whether some request body both began after the connection's byte count was `start`, and has arrived completely.
+    /// Whether some request body both began after the connection's byte count was `start`, and has arrived
+    /// completely.
     pub(crate) fn has_completed_body_after(&self, start: u64) -> bool {
         self.last_complete_start.load(Ordering::Relaxed) > start
     }

@@ -25,8 +25,8 @@ pub(super) enum Accepted {
 }
 
 impl ClientListener {
-    /// Returns an endless stream of accepted connections. Each comes with the address under which the connection limits count
-    /// it: the client's address, or the loopback address for a Unix socket.
+    /// Returns an endless stream of accepted connections. Each comes with the address under which the
+    /// connection limits count it: the client's address, or the loopback address for a Unix socket.
     pub(super) fn incoming(self) -> BoxStream<'static, io::Result<(Accepted, SocketAddr)>> {
         let this_machine = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         stream::unfold(self, move |mut listener| async move {

@@ -1,11 +1,13 @@
 //! Finds out which Unix user of this machine is at the other end of a connection.
 //!
-//! The kernel's table of TCP sockets lists the owner of each socket. If a node requires no token, the owner of the client's
-//! socket decides whether the client may administer the node (ADR 0028). So one user must never be mistaken for another:
+//! The kernel's table of TCP sockets lists the owner of each socket. If a node requires no token, the owner
+//! of the client's socket decides whether the client may administer the node (ADR 0028). So one user must
+//! never be mistaken for another:
 //!
-//! * If a process has closed its socket, the table shows root as the owner, and no inode. Such rows are ignored.
-//! * Another process can take an address and port once a connection is gone. So the table must also show the node's own socket,
-//!   which is identified by its inode, as still connected.
+//! * If a process has closed its socket, the table shows root as the owner, and no inode. Such rows are
+//!   ignored.
+//! * Another process can take an address and port once a connection is gone. So the table must also show the
+//!   node's own socket, which is identified by its inode, as still connected.
 //! * Both sockets must appear in two consecutive reads, because the table changes while it is read.
 //!
 //! # Invariants
@@ -18,11 +20,13 @@ use std::{fs, io};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
-/// Maximum number of times that the kernel's socket table is read to find a connection's Unix user. The lookup succeeds once two
-/// consecutive reads agree. Rarely, a read misses a row because another row is removed meanwhile.
+/// Maximum number of times that the kernel's socket table is read to find a connection's Unix user. The
+/// lookup succeeds once two consecutive reads agree. Rarely, a read misses a row because another row is
+/// removed meanwhile.
 const HTTP_CALLER_LOOKUPS_MAX_COUNT: usize = 10;
 
-/// The socket tables of the node's network namespace. An IPv6 socket may connect to an IPv4 address, so both are read.
+/// The socket tables of the node's network namespace. An IPv6 socket may connect to an IPv4 address, so both
+/// are read.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
 /// The value of the state column for a connected socket in the kernel's socket table.
@@ -31,7 +35,8 @@ const ESTABLISHED: &str = "01";
 /// The user id that the kernel shows for users unknown in the node's container.
 const UNKNOWN_USER: u32 = 65_534;
 
-/// The Unix user who owns the client's end of a connection. For TCP, the user is looked up on first use and then cached.
+/// The Unix user who owns the client's end of a connection. For TCP, the user is looked up on first use and
+/// then cached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SocketOwner {
     pub(crate) user: Arc<OnceCell<u32>>,
@@ -65,7 +70,8 @@ impl SocketOwner {
         Ok(Self { user: Arc::default(), ends: Some(ends) })
     }
 
-    /// Gets the user at the other end of a Unix socket. The kernel recorded that user when the client connected, so no table is read.
+    /// Gets the user at the other end of a Unix socket. The kernel recorded that user when the client
+    /// connected, so no table is read.
     pub(crate) fn of_unix(stream: &UnixStream) -> io::Result<Self> {
         Ok(Self { user: Arc::new(stream.peer_cred()?.uid().into()), ends: None })
     }
@@ -79,7 +85,8 @@ impl SocketOwner {
     ///
     /// # Errors
     ///
-    /// If the kernel does not know the user, as for a caller on another machine, or if its socket table cannot be read.
+    /// If the kernel does not know the user, as for a caller on another machine, or if its socket table
+    /// cannot be read.
     pub(crate) async fn user(&self) -> io::Result<u32> {
         let look_up = async {
             let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;
@@ -120,8 +127,8 @@ impl Ends {
         Err(io::Error::new(io::ErrorKind::NotFound, "the connection is not in the kernel's socket table"))
     }
 
-    /// Finds the client's socket among `sockets`. Returns `None` unless the node's own socket is listed too, which proves that
-    /// the connection is still open.
+    /// Finds the client's socket among `sockets`. Returns `None` unless the node's own socket is listed too,
+    /// which proves that the connection is still open.
     fn other_end(self, sockets: &[Socket]) -> Option<Socket> {
         let is_open = sockets.iter().any(|socket| {
             (socket.local, socket.remote, socket.inode) == (self.own, self.other, self.own_inode)
@@ -132,7 +139,8 @@ impl Ends {
 }
 
 impl Socket {
-    /// Parses a row such as this one. Returns `None` for a socket that is not connected, or that no process has open.
+    /// Parses a row such as this one. Returns `None` for a socket that is not connected, or that no process
+    /// has open.
     ///
     /// ```text
     /// sl  local_address rem_address   st tx_queue:rx_queue tr:tm->when retrnsmt  uid timeout inode
@@ -150,8 +158,8 @@ impl Socket {
     }
 }
 
-/// Parses an `IP:PORT` field of the kernel's socket table. Both parts are hexadecimal, and the IP address is printed as 32-bit
-/// numbers in this machine's byte order.
+/// Parses an `IP:PORT` field of the kernel's socket table. Both parts are hexadecimal, and the IP address is
+/// printed as 32-bit numbers in this machine's byte order.
 fn address(text: &str) -> Option<(IpAddr, u16)> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;

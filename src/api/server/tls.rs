@@ -1,8 +1,9 @@
 //! Serves TLS on the client port, and reloads the certificate, key and CA files when they change.
 //!
 //! # Invariants
-//! Files that cannot be read or parsed never replace the files in use, and an invalid certificate chain never replaces a valid
-//! one. An expired certificate does not stop the node from starting, because the cluster may need the node's vote.
+//! Files that cannot be read or parsed never replace the files in use, and an invalid certificate chain never
+//! replaces a valid one. An expired certificate does not stop the node from starting, because the cluster may
+//! need the node's vote.
 
 pub(crate) mod expiry;
 mod handshakes;
@@ -34,7 +35,8 @@ use self::issued::IssuedCertificate;
 use self::summary::{Summary, quotable};
 use crate::HTTP_HEADER_MAX_BYTES;
 
-/// Pause between two checks of the TLS files for changes. Each check reads the files, which also detects a replaced symlink or mount.
+/// Pause between two checks of the TLS files for changes. Each check reads the files, which also detects a
+/// replaced symlink or mount.
 const FILES_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// The first byte of every TLS handshake.
@@ -61,7 +63,8 @@ pub enum OwnCertificate {
 pub struct TlsSource {
     /// The node's own certificate.
     pub own: OwnCertificate,
-    /// The file with the CA certificates against which clients are verified. If this is set, every client must present a certificate.
+    /// The file with the CA certificates against which clients are verified. If this is set, every client
+    /// must present a certificate.
     pub client_authorities: Option<PathBuf>,
 }
 
@@ -83,8 +86,8 @@ struct Loaded {
     chain: Vec<Summary>,
     /// The expiry times of the certificates in the node's chain and of the client CAs, the earliest first.
     expiries: Vec<Expiry>,
-    /// The node's certificates and the client CAs. A reload compares them with the newly read ones, to detect whether the files
-    /// have changed.
+    /// The node's certificates and the client CAs. A reload compares them with the newly read ones, to detect
+    /// whether the files have changed.
     certificates: Vec<CertificateDer<'static>>,
 }
 
@@ -105,7 +108,8 @@ pub enum TlsProblem {
 /// The verified certificate of a client.
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
-    /// The last common name (CN) in the certificate's subject. While authentication is enabled, it is the name of the client's user.
+    /// The last common name (CN) in the certificate's subject. While authentication is enabled, it is the
+    /// name of the client's user.
     pub(crate) name: String,
     chain: Vec<CertificateDer<'static>>,
 }
@@ -125,8 +129,8 @@ impl Tls {
         })))
     }
 
-    /// Returns the certificates that have expired, or are about to. Those from the node's TLS files come first, then
-    /// those of connected clients. Each group is sorted by expiry.
+    /// Returns the certificates that have expired, or are about to. Those from the node's TLS files come
+    /// first, then those of connected clients. Each group is sorted by expiry.
     pub fn expiring(&self) -> Vec<Expiry> {
         let mut clients = self.clients().expiries();
         clients.sort_by_key(|expiry| expiry.at);
@@ -134,24 +138,24 @@ impl Tls {
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
-    /// Reads the TLS files now, and starts using them if they have changed. Files that cannot be read or parsed are ignored
-    /// without an error. This call blocks.
+    /// Reads the TLS files now, and starts using them if they have changed. Files that cannot be read or
+    /// parsed are ignored without an error. This call blocks.
     ///
     /// # Errors
-    /// If the new chain is rejected because one of its certificates has expired or is not valid yet. All previous files then
-    /// stay in use, including the client CAs.
+    /// If the new chain is rejected because one of its certificates has expired or is not valid yet. All
+    /// previous files then stay in use, including the client CAs.
     pub fn reload(&self) -> Result<(), TlsProblem> {
         match self.refresh() {
             Err(problem @ TlsProblem::Kept(_)) => Err(problem),
-            // Two problems must not make a reload of the settings fail. Unusable files (`Unusable`) may be replaced by other
-            // files that the new settings name. An expired certificate in use (`InForce`) would not prevent the node from
-            // starting either.
+            // Two problems must not make a reload of the settings fail. Unusable files (`Unusable`) may be
+            // replaced by other files that the new settings name. An expired certificate in use (`InForce`)
+            // would not prevent the node from starting either.
             Ok(()) | Err(TlsProblem::Unusable(_) | TlsProblem::InForce(_)) => Ok(()),
         }
     }
 
-    /// Polls the TLS files forever, and starts using them when they change. Logs each problem with the files once.
-    /// Returns at once if there are no files.
+    /// Polls the TLS files forever, and starts using them when they change. Logs each problem with the files
+    /// once. Returns at once if there are no files.
     pub(crate) async fn follow_files(&self) {
         if matches!(self.0.source, TlsSource { own: OwnCertificate::Issued(_), client_authorities: None }) {
             return;
@@ -161,8 +165,8 @@ impl Tls {
         loop {
             let tls = self.clone();
             let problem = tokio::task::spawn_blocking(move || tls.refresh().err()).await.unwrap_or_default();
-            // Log a problem only if two checks in a row have found it. A certificate and its key are replaced one after the
-            // other, so one check may see a pair that does not match.
+            // Log a problem only if two checks in a row have found it. A certificate and its key are replaced
+            // one after the other, so one check may see a pair that does not match.
             if problem == seen && problem != logged {
                 problem.iter().for_each(|problem| tracing::error!("{problem}"));
                 logged.clone_from(&problem);
@@ -209,9 +213,9 @@ impl Tls {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
             format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
         });
-        // Reject an invalid new chain only if it is worse than the old one. That is so if the old chain is valid, or if the new
-        // chain's first invalid certificate is closer to the leaf. Both chains may end in an expired CA that clients do not
-        // need, and that CA must not prevent a renewal.
+        // Reject an invalid new chain only if it is worse than the old one. That is so if the old chain is
+        // valid, or if the new chain's first invalid certificate is closer to the leaf. Both chains may end
+        // in an expired CA that clients do not need, and that CA must not prevent a renewal.
         let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(TlsProblem::Kept(invalid.clone()));
@@ -225,8 +229,8 @@ impl Tls {
         invalid.map_or(Ok(()), |invalid| Err(TlsProblem::InForce(invalid)))
     }
 
-    /// Performs the TLS handshake, and returns the stream and the client's certificate, if any. A client that sends plain HTTP
-    /// gets an HTTP error response. The client may take the time `allowed`.
+    /// Performs the TLS handshake, and returns the stream and the client's certificate, if any. A client that
+    /// sends plain HTTP gets an HTTP error response. The client may take the time `allowed`.
     pub(crate) async fn accept(
         &self,
         mut stream: TcpStream,
@@ -239,8 +243,9 @@ impl Tls {
         self.0.handshakes.run(remaining, Box::pin(shake_hands(acceptor, stream))).await
     }
 
-    /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the reason. Each
-    /// periodic check also records the certificate if it expires soon, so that [`Self::expiring`] can report it.
+    /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the
+    /// reason. Each periodic check also records the certificate if it expires soon, so that
+    /// [`Self::expiring`] can report it.
     pub(crate) async fn withdrawn(&self, certificate: &ClientCertificate) -> io::Error {
         let mut in_force = self.0.in_force.subscribe();
         let interval = Duration::from_millis(CLIENT_CHECK_INTERVAL_MS);
@@ -259,8 +264,8 @@ impl Tls {
         ClientCertificate { name, chain }: &ClientCertificate,
     ) -> Result<(), rustls::Error> {
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())?;
-        // Record the earliest expiry in the client's chain. Ignore certificates that have expired or are not valid yet: the
-        // verifier has accepted the chain, so the client does not depend on them.
+        // Record the earliest expiry in the client's chain. Ignore certificates that have expired or are not
+        // valid yet: the verifier has accepted the chain, so the client does not depend on them.
         let valid = chain
             .iter()
             .filter_map(|shown| Summary::of(shown).ok())
@@ -289,7 +294,8 @@ async fn shake_hands(
     acceptor: TlsAcceptor,
     stream: TcpStream,
 ) -> io::Result<(TlsStream<TcpStream>, Option<ClientCertificate>)> {
-    // The client may have given up in the queue. Work for such clients would make those behind them give up too.
+    // The client may have given up in the queue. Work for such clients would make those behind them give up
+    // too.
     if has_hung_up(&stream).await? {
         return Err(io::ErrorKind::ConnectionAborted.into());
     }
@@ -309,8 +315,8 @@ async fn has_hung_up(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.ready(Interest::READABLE).await?.is_read_closed())
 }
 
-/// If `error` wraps an error from Aspen's certificate verifier, returns that inner error. rustls would print it in `Debug`
-/// format, which is hard to read.
+/// If `error` wraps an error from Aspen's certificate verifier, returns that inner error. rustls would print
+/// it in `Debug` format, which is hard to read.
 fn readable(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(own))) => {
@@ -327,8 +333,8 @@ async fn refuse_plain(stream: &mut TcpStream) -> io::Result<()> {
     linger(stream).await
 }
 
-/// Closes the sending side, and discards what the client still sends, so that the client can read the error that it was sent.
-/// Closing a socket with unread input would reset the connection.
+/// Closes the sending side, and discards what the client still sends, so that the client can read the error
+/// that it was sent. Closing a socket with unread input would reset the connection.
 async fn linger(stream: &mut TcpStream) -> io::Result<()> {
     stream.shutdown().await?;
     tokio::io::copy(&mut stream.take(HTTP_HEADER_MAX_BYTES as u64), &mut tokio::io::sink()).await.map(drop)

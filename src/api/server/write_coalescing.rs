@@ -1,9 +1,12 @@
-//! Combines the writes of an HTTP/2 connection, so that responses which are ready at the same time are sent in one write.
+//! Combines the writes of an HTTP/2 connection, so that responses which are ready at the same time are sent
+//! in one write.
 //!
-//! A connection's task is woken by the first of its streams that has something to send. Without this module, the task would
-//! write at once, and again for each other stream: a thousand times for an event that a thousand watches share.
+//! A connection's task is woken by the first of its streams that has something to send. Without this module,
+//! the task would write at once, and again for each other stream: a thousand times for an event that a
+//! thousand watches share.
 //!
-//! The task would also write and flush each data frame of 256 bytes or more separately. So short writes are joined into larger ones.
+//! The task would also write and flush each data frame of 256 bytes or more separately. So short writes are
+//! joined into larger ones.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -18,20 +21,23 @@ const FRAME_BYTES: usize = 16 * 1024;
 /// The most bytes that are joined into one write. A connection holds this memory only while it sends.
 const JOINED_MAX_BYTES: usize = 128 * 1024;
 
-/// A stream that combines short writes in a buffer. Before it sends the buffer, it yields to other tasks, so that they can add
-/// their responses.
+/// A stream that combines short writes in a buffer. Before it sends the buffer, it yields to other tasks, so
+/// that they can add their responses.
 ///
-/// A flush right after a buffered write may return without sending. It then wakes the task, and h2 flushes again in its next
-/// poll. Full-size frames may stay buffered for several polls, and shorter frames only until the next poll.
+/// A flush right after a buffered write may return without sending. It then wakes the task, and h2 flushes
+/// again in its next poll. Full-size frames may stay buffered for several polls, and shorter frames only
+/// until the next poll.
 pub(crate) struct CoalescingStream<T> {
     stream: T,
     /// Whether the task has let other tasks run since the last flush.
     has_yielded: bool,
     joined: BytesMut,
     joined_max_bytes: usize,
-    /// The length that `joined` last reached. The next buffer begins with that capacity, instead of growing in steps.
+    /// The length that `joined` last reached. The next buffer begins with that capacity, instead of growing
+    /// in steps.
     last_joined_bytes: usize,
-    /// Whether the last write was buffered in `joined` and no flush has followed. The next flush may then wait for another frame.
+    /// Whether the last write was buffered in `joined` and no flush has followed. The next flush may then
+    /// wait for another frame.
     expects_frame: bool,
     /// Whether the last frame in `joined` is shorter than `FRAME_BYTES`.
     ends_short: bool,
@@ -53,8 +59,8 @@ impl<T> CoalescingStream<T> {
         }
     }
 
-    /// Yields to other tasks, unless this task has already done so since the last flush. It yields by waking itself, which makes
-    /// it run after all tasks that are ready.
+    /// Yields to other tasks, unless this task has already done so since the last flush. It yields by waking
+    /// itself, which makes it run after all tasks that are ready.
     fn poll_turn(&mut self, context: &Context<'_>) -> Poll<()> {
         if self.has_yielded {
             return Poll::Ready(());
@@ -105,7 +111,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<T> {
             ready!(self.poll_write_joined(context))?;
         }
         if bytes < self.joined_max_bytes / 2 || !self.joined.is_empty() {
-            // A full-size frame is likely to be followed by more frames, so in that case reserve the maximum buffer size at once.
+            // A full-size frame is likely to be followed by more frames, so in that case reserve the maximum
+            // buffer size at once.
             let expected = if bytes >= FRAME_BYTES { self.joined_max_bytes } else { self.last_joined_bytes };
             let room = bytes.max(expected.saturating_sub(self.joined.len()));
             self.joined.reserve(room);

@@ -16,8 +16,8 @@ use super::connection::Connection;
 /// How long a write may stay blocked because the client is not reading. After that, the connection is closed.
 const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 
-/// A writer that fails if the client reads nothing for too long. The timeout is longer once the connection carries a backup
-/// download. A backup is sent from a file, so a paused download holds no memory.
+/// A writer that fails if the client reads nothing for too long. The timeout is longer once the connection
+/// carries a backup download. A backup is sent from a file, so a paused download holds no memory.
 pub(super) struct WriteTimeout<W> {
     writer: Pin<Box<TimeoutWriter<W>>>,
     connection: Arc<Connection>,

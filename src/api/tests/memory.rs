@@ -51,7 +51,8 @@ fn put_in_pieces(bytes: usize) -> Request<Body> {
     request.body(Body::from_stream(stream::iter(pieces))).unwrap()
 }
 
-/// A router with memory for 200,000 bytes of each kind, and writes of these lengths that hang and hold theirs.
+/// A router with memory for 200,000 bytes of each kind, and writes of these lengths that hang and hold
+/// theirs.
 async fn beside_writes_of(lengths: &[usize]) -> (Router, Vec<tokio::task::AbortHandle>) {
     let store = FakeStore::hanging();
     let started = store.started.clone();

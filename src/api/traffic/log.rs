@@ -1,7 +1,7 @@
 //! A rate-limited log for one kind of request, such as slow or denied requests.
 //!
-//! The lines are logged at the info level. If they were warnings, any client could push the node's real problems out of a
-//! support bundle.
+//! The lines are logged at the info level. If they were warnings, any client could push the node's real
+//! problems out of a support bundle.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -14,10 +14,12 @@ use super::origin::{Address, Origin};
 /// The length of the time window in which the number of logged lines is limited.
 const WINDOW_MS: u64 = 10_000;
 
-/// Maximum number of lines that are logged in each `WINDOW_MS`. It is far below the rate at which journald drops a service's lines.
+/// Maximum number of lines that are logged in each `WINDOW_MS`. It is far below the rate at which journald
+/// drops a service's lines.
 const LINES_MAX_COUNT: usize = 20;
 
-/// Maximum number of lines about one client address in each `WINDOW_MS`, so that one client cannot crowd out the others.
+/// Maximum number of lines about one client address in each `WINDOW_MS`, so that one client cannot crowd out
+/// the others.
 const LINES_OF_ADDRESS_MAX_COUNT: usize = 5;
 
 #[derive(Debug, Default)]
@@ -46,7 +48,8 @@ impl RequestLog {
     #[cold]
     pub(super) fn write(&self, message: &str, line: &Line<'_>) {
         let Some(omitted) = lock_anyway(&self.0).admit(line.origin.address) else { return };
-        // Omit the request's size for authentication routes, because it would reveal the length of a password.
+        // Omit the request's size for authentication routes, because it would reveal the length of a
+        // password.
         let may_have_password = line.route.is_some_and(|route| route.to_lowercase().contains("auth/"));
         tracing::info!(
             client = line.origin.client(),
@@ -65,8 +68,8 @@ impl RequestLog {
 }
 
 impl Window {
-    /// Applies the rate limits to a line about `address`. Returns `None` if the line must be omitted. Otherwise returns how many
-    /// lines were omitted since the last one that was logged.
+    /// Applies the rate limits to a line about `address`. Returns `None` if the line must be omitted.
+    /// Otherwise returns how many lines were omitted since the last one that was logged.
     fn admit(&mut self, address: Address) -> Option<u64> {
         if self.began.is_none_or(|began| began.elapsed() >= Duration::from_millis(WINDOW_MS)) {
             self.began = Some(Instant::now());

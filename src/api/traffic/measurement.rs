@@ -1,8 +1,8 @@
 //! Accumulates one node's client load during one `aspen top` measurement.
 //!
-//! Counting a request takes one lookup in a hash table. The table has a row for each pair of a connection and a key group. A key
-//! group is the keys that share their next path segment after the measured prefix. When the table is full, its rows are moved
-//! into the ranking of the heaviest clients, prefixes and connections.
+//! Counting a request takes one lookup in a hash table. The table has a row for each pair of a connection and
+//! a key group. A key group is the keys that share their next path segment after the measured prefix. When
+//! the table is full, its rows are moved into the ranking of the heaviest clients, prefixes and connections.
 
 use std::collections::HashMap;
 
@@ -11,13 +11,15 @@ use aspen_model::json::{KeyName, LoadForm, TopReplyForm, TopRowForm};
 use super::origin::Origin;
 use super::ranking::{Ranking, add_to};
 
-/// The most rows in `recent` before they are moved into the ranking. Requests wait during that move, so the number is small.
+/// The most rows in `recent` before they are moved into the ranking. Requests wait during that move, so the
+/// number is small.
 const RECENT_MAX_COUNT: usize = 2_048;
 
 #[derive(Debug)]
 pub(super) struct Measurement {
-    /// The load that is not in the ranking yet, by connection and key group. It uses foldhash, because the default SipHash would
-    /// be the largest cost of counting. Collisions can do little harm in a small table with a random seed.
+    /// The load that is not in the ranking yet, by connection and key group. It uses foldhash, because the
+    /// default SipHash would be the largest cost of counting. Collisions can do little harm in a small table
+    /// with a random seed.
     recent: HashMap<Vec<u8>, TopRowForm, foldhash::fast::RandomState>,
     /// A reusable buffer in which `count` builds its lookup key for `recent`.
     id: Vec<u8>,

@@ -1,19 +1,20 @@
 //! Keeps the clients, key prefixes and connections that cause the most load.
 //!
 //! # Invariants
-//! The total load is exact. A row never overstates its load. A row can understate its load, but only if it was dropped earlier
-//! for not being among the heaviest.
+//! The total load is exact. A row never overstates its load. A row can understate its load, but only if it
+//! was dropped earlier for not being among the heaviest.
 
 use std::cmp::{Ordering, Reverse};
 
 use aspen_model::NodeId;
 use aspen_model::json::{KeyName, LoadForm, TopReplyForm, TopRowForm};
 
-/// The most rows in each of the lists of clients, prefixes and connections. All three must fit in one message between members.
+/// The most rows in each of the lists of clients, prefixes and connections. All three must fit in one message
+/// between members.
 const ROWS_MAX_COUNT: usize = 200;
 
-/// Rows are ranked by their bytes, and each request, error or watch counts as this many extra bytes. So a client with many small
-/// requests can rank high too.
+/// Rows are ranked by their bytes, and each request, error or watch counts as this many extra bytes. So a
+/// client with many small requests can rank high too.
 const REQUEST_WEIGHT_BYTES: u128 = 1_024;
 
 #[derive(Debug)]
@@ -27,8 +28,8 @@ impl Ranking {
         Self { prefix, reply: TopReplyForm::default() }
     }
 
-    /// Adds rows to the total, and to the lists of clients, prefixes and connections. Each row is the load of one connection on
-    /// one group of keys.
+    /// Adds rows to the total, and to the lists of clients, prefixes and connections. Each row is the load of
+    /// one connection on one group of keys.
     pub(super) fn add_connections(&mut self, rows: impl Iterator<Item = TopRowForm>) {
         for row in rows {
             let mut client = row.clone();
@@ -69,7 +70,8 @@ impl Ranking {
     }
 }
 
-/// Merges the rows that `order` compares as equal, and keeps the `ROWS_MAX_COUNT` rows with the most load, the highest first.
+/// Merges the rows that `order` compares as equal, and keeps the `ROWS_MAX_COUNT` rows with the most load,
+/// the highest first.
 fn keep_heaviest(rows: &mut Vec<TopRowForm>, order: &dyn Fn(&TopRowForm, &TopRowForm) -> Ordering) {
     rows.sort_unstable_by(order);
     rows.dedup_by(|row, kept| {

@@ -1,5 +1,5 @@
-//! Collects facts about one request, from its arrival to the end of its response, for load measurements and for the logs of slow
-//! and denied requests.
+//! Collects facts about one request, from its arrival to the end of its response, for load measurements and
+//! for the logs of slow and denied requests.
 //!
 //! The functions that every request calls are not inlined, so that a profile shows what they cost.
 
@@ -39,8 +39,8 @@ pub(crate) struct Trace {
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) origin: Origin,
-    /// The request's key or, for a stream of watches, the prefix that their keys share. It is a copy, because a slice would keep
-    /// the request's whole buffer in memory, including the value.
+    /// The request's key or, for a stream of watches, the prefix that their keys share. It is a copy, because
+    /// a slice would keep the request's whole buffer in memory, including the value.
     key: Option<KeyName>,
     /// The key for which a permission check last failed.
     denied_key: Option<KeyName>,
@@ -50,28 +50,31 @@ pub(super) struct Facts {
     is_stream: bool,
 }
 
-/// A guard for a request in progress. Dropping it counts the request, and logs it if it was slow or denied. So a request is
-/// counted even if its client gives up before the response.
+/// A guard for a request in progress. Dropping it counts the request, and logs it if it was slow or denied.
+/// So a request is counted even if its client gives up before the response.
 pub(crate) struct Pending<'a> {
     trace: &'a Arc<Trace>,
     route: Option<&'a str>,
     should_be_fast: bool,
-    /// The response's HTTP status, and the time that the request took. It is `None` until there is a response.
+    /// The response's HTTP status, and the time that the request took. It is `None` until there is a
+    /// response.
     outcome: Option<(u16, Duration)>,
 }
 
-/// A guard for one lease renewal in a keep-alive stream. Dropping it logs the renewal if that was slow or has failed.
+/// A guard for one lease renewal in a keep-alive stream. Dropping it logs the renewal if that was slow or has
+/// failed.
 pub(crate) struct Renewal<'a> {
     trace: &'a Trace,
     lease: i64,
     began: Instant,
-    /// Why the renewal has failed, or `Ok` if it has succeeded or was denied (the stream itself reports a denial). It stays
-    /// `None` if the stream ends first.
+    /// Why the renewal has failed, or `Ok` if it has succeeded or was denied (the stream itself reports a
+    /// denial). It stays `None` if the stream ends first.
     outcome: Option<Result<(), String>>,
 }
 
 impl Trace {
-    /// Starts the trace of a request. If `tcp` and `uid` are both `None`, it is attributed to a tunnel of `aspen connect`.
+    /// Starts the trace of a request. If `tcp` and `uid` are both `None`, it is attributed to a tunnel of
+    /// `aspen connect`.
     #[inline(never)]
     pub(crate) fn new(traffic: &Arc<Traffic>, tcp: Option<(IpAddr, u16)>, uid: Option<u32>) -> Arc<Self> {
         let facts = Facts {
@@ -126,8 +129,8 @@ impl Trace {
         self.facts().request_bytes = bytes as u64;
     }
 
-    /// Records the response's length for the load measurements and logs. This is needed if the response body cannot report its
-    /// own size.
+    /// Records the response's length for the load measurements and logs. This is needed if the response body
+    /// cannot report its own size.
     #[inline(never)]
     pub(crate) fn note_response_bytes(&self, bytes: usize) {
         self.facts().response_bytes = Some(bytes as u64);
@@ -137,8 +140,8 @@ impl Trace {
         self.facts().denied_key = Some(KeyName::of(key));
     }
 
-    /// Records whether the request failed for lack of permission. The response's status does not show that, because etcd reports
-    /// some denials as invalid arguments.
+    /// Records whether the request failed for lack of permission. The response's status does not show that,
+    /// because etcd reports some denials as invalid arguments.
     pub(crate) fn note_refusal(&self, refusal: &Refusal) {
         self.facts().is_denied = is_denial(refusal);
     }
@@ -157,8 +160,8 @@ impl Trace {
         self.count(&facts, load);
     }
 
-    /// Counts and logs a refused message in a stream, if it was refused for lack of valid credentials or permission. Ignores
-    /// other refusals.
+    /// Counts and logs a refused message in a stream, if it was refused for lack of valid credentials or
+    /// permission. Ignores other refusals.
     pub(crate) fn count_denial(&self, refusal: &Refusal) {
         if is_denial(refusal) {
             let facts = self.facts();
@@ -256,7 +259,8 @@ impl Drop for Pending<'_> {
 }
 
 impl Renewal<'_> {
-    /// Records the outcome of the renewal. `renewed` has the lease's new time to live, which is 0 if the lease does not exist.
+    /// Records the outcome of the renewal. `renewed` has the lease's new time to live, which is 0 if the
+    /// lease does not exist.
     pub(crate) fn end(mut self, renewed: &Result<u64, Refusal>) {
         self.outcome = Some(match renewed {
             Ok(0) => Err("the lease does not exist".to_owned()),

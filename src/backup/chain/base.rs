@@ -1,5 +1,5 @@
-//! Opens the files of a backup chain. A problem with the chain itself, such as a missing or corrupt file, is reported as a
-//! [`Fault`]. Other failures, such as an outage of the S3 store, keep their own errors.
+//! Opens the files of a backup chain. A problem with the chain itself, such as a missing or corrupt file, is
+//! reported as a [`Fault`]. Other failures, such as an outage of the S3 store, keep their own errors.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,8 @@ use crate::source::read_error;
 pub(super) struct BaseReader(BackupReader);
 
 impl BaseReader {
-    /// Opens the chain's full backup and reads its header. Fails if the header's cluster or revision differs from the chain's name.
+    /// Opens the chain's full backup and reads its header. Fails if the header's cluster or revision differs
+    /// from the chain's name.
     pub(super) fn open(
         directory: &mut Directory,
         chain: &Chain,
@@ -59,8 +60,8 @@ impl BaseReader {
     }
 }
 
-/// Opens a change file, and returns its path and a reader. Fails if the chain or start position in the file's header differs
-/// from that in its name.
+/// Opens a change file, and returns its path and a reader. Fails if the chain or start position in the file's
+/// header differs from that in its name.
 pub(super) fn open_changes(
     directory: &mut Directory,
     chain: ChainId,
@@ -81,8 +82,8 @@ pub(super) fn change_error(path: &Path, error: ChangeError) -> Error {
     }
 }
 
-/// Wraps `fault` in a `ChainError::Broken`. Its field `last`, the last position that can be restored, is left empty for the
-/// caller to fill in.
+/// Wraps `fault` in a `ChainError::Broken`. Its field `last`, the last position that can be restored, is left
+/// empty for the caller to fill in.
 fn broken(fault: Fault) -> Error {
     ChainError::Broken { fault, last: None }.into()
 }
@@ -95,7 +96,8 @@ pub(super) fn misnamed(path: &Path) -> Error {
     unusable(path, "its content is of another chain or position than its name says")
 }
 
-/// Converts an error about a corrupt or unreadable file into a `Fault::Unusable` for that file. Returns other errors unchanged.
+/// Converts an error about a corrupt or unreadable file into a `Fault::Unusable` for that file. Returns other
+/// errors unchanged.
 fn as_fault(error: Error) -> Error {
     match error {
         Error::Storage(StorageError::Corrupt { path, reason }) => {
@@ -107,8 +109,8 @@ fn as_fault(error: Error) -> Error {
     }
 }
 
-/// Converts an error from reading a change file into a `Fault`, if the problem lies with that file alone. The caller can then
-/// try other files with the same changes. Any other error is returned as `Err`.
+/// Converts an error from reading a change file into a `Fault`, if the problem lies with that file alone. The
+/// caller can then try other files with the same changes. Any other error is returned as `Err`.
 pub(super) fn fault_of(path: &Path, error: Error) -> Result<Fault, Error> {
     let reason = match as_fault(error) {
         Error::Chain(ChainError::Broken { fault, last: None }) => return Ok(fault),

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Each change is listed once, and revisions that no chain has are reported.
-//! - Files are decoded one chunk at a time. Besides that chunk, only a limited batch of files prefetched from S3 is in memory.
+//! - Files are decoded one chunk at a time. Besides that chunk, only a limited batch of files prefetched from
+//!   S3 is in memory.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -24,8 +25,9 @@ use crate::progress::byte_bar;
 
 /// One item that [`changes`] passes to its visitor.
 pub enum Entry<'e> {
-    /// No chain has the changes just before `revision`, so the listing continues from the full backup of that revision. The
-    /// backup's rows follow this entry. If the changes are missing because a file was unusable, `fault` says why.
+    /// No chain has the changes just before `revision`, so the listing continues from the full backup of that
+    /// revision. The backup's rows follow this entry. If the changes are missing because a file was unusable,
+    /// `fault` says why.
     Base {
         revision: Revision,
         fault: Option<Fault>,
@@ -46,8 +48,8 @@ pub struct Query<'q> {
 
 type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
 
-/// Reads the backup chains at `path`, and calls `visit` with each change that `query` selects. Returns the last revision that
-/// was read. If `visit` returns `Break`, the error is [`Error::Stopped`].
+/// Reads the backup chains at `path`, and calls `visit` with each change that `query` selects. Returns the
+/// last revision that was read. If `visit` returns `Break`, the error is [`Error::Stopped`].
 pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
     let (mut directory, mut chains) = Directory::of_one_cluster(
         path,
@@ -64,12 +66,12 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     let mut listing =
         Listing { query, visit, reached: query.after, last_listed: (query.after, 0), fault: None };
     while listing.reached < through && !chains.is_empty() {
-        // Pick the last chain that begins at or before `reached`, because it needs the fewest files. If there is none, pick the
-        // first chain. The chains are ordered by their first revisions.
+        // Pick the last chain that begins at or before `reached`, because it needs the fewest files. If there
+        // is none, pick the first chain. The chains are ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
         match listing.read(&mut directory, &chains.remove(index)) {
-            // After most faults, continue with another chain. That is impossible after a fork, where two files disagree about a
-            // revision, because the disputed changes have already been listed.
+            // After most faults, continue with another chain. That is impossible after a fork, where two
+            // files disagree about a revision, because the disputed changes have already been listed.
             Err(Error::Chain(ChainError::Broken { fault, last })) if !matches!(fault, Fault::Fork { .. }) => {
                 listing.reached = listing.reached.max(last.unwrap_or_default().revision);
                 listing.fault = Some((fault, last));
@@ -83,7 +85,8 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     }
 }
 
-/// Fails if the cluster was rolled back between two of these chains. They would then have different changes under the same revisions.
+/// Fails if the cluster was rolled back between two of these chains. They would then have different changes
+/// under the same revisions.
 fn ensure_one_history(directory: &Directory, chains: &[Chain]) -> Result<(), ChainError> {
     for chain in chains {
         if let Some(other) =
@@ -101,8 +104,9 @@ struct Listing<'q, 'v> {
     visit: Visit<'v>,
     /// All changes up to this revision have been listed.
     reached: Revision,
-    /// The revision of the last listed change, and its index within that revision. If a file proves corrupt, its changes are
-    /// read again from another file. This field lets the listing skip those that it has already listed.
+    /// The revision of the last listed change, and its index within that revision. If a file proves corrupt,
+    /// its changes are read again from another file. This field lets the listing skip those that it has
+    /// already listed.
     last_listed: (Revision, u64),
     fault: Option<(Fault, Option<aspen_store::copies::backup::Position>)>,
 }
@@ -124,8 +128,8 @@ impl Listing<'_, '_> {
             )?;
             self.reached = header.revision;
         }
-        // Skip each provisional file whose changes a later, final file repeats. A provisional file lacks the times of its
-        // changes: only the final file has them, from the cluster's log.
+        // Skip each provisional file whose changes a later, final file repeats. A provisional file lacks the
+        // times of its changes: only the final file has them, from the cluster's log.
         let repeated = chain.last_final().map(|file| file.to.revision);
         chain.changes.retain(|file| file.is_final() || Some(file.to.revision) > repeated);
         Replay::run(directory, &chain, Stop::at(last), &mut |change| self.add(change))?;

@@ -1,5 +1,5 @@
-//! Verifies the backup chains in a directory by reading their files, and finds the periods that the chains cannot restore. Files
-//! after a gap in a chain are not read.
+//! Verifies the backup chains in a directory by reading their files, and finds the periods that the chains
+//! cannot restore. Files after a gap in a chain are not read.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,8 +31,8 @@ pub struct Report<'c> {
 /// What the check has found in all chains of the directory.
 pub struct Checked {
     pub holes: Vec<Hole>,
-    /// The error for the newest broken chain. If no chain is broken, it is the error for the first chain that needs another
-    /// decryption key or was archived by the S3 store.
+    /// The error for the newest broken chain. If no chain is broken, it is the error for the first chain that
+    /// needs another decryption key or was archived by the S3 store.
     pub failure: Option<Error>,
     /// The ordinary backups in the directory that belong to no chain. The check does not read them.
     pub backups: Vec<PathBuf>,
@@ -61,8 +61,8 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
                 }));
                 (Some(at), skipped_fault)
             }
-            // Skip a chain that failed only because the backup command is deleting it as too old (`--keep`) during the check.
-            // The newest chain is never deleted, so it is never skipped.
+            // Skip a chain that failed only because the backup command is deleting it as too old (`--keep`)
+            // during the check. The newest chain is never deleted, so it is never skipped.
             Err(_) if index + 1 < chains.len() && directory.is_expiring(chain)? => continue,
             Err(Error::Chain(ChainError::Broken { fault, last })) => (last, Some(fault)),
             Err(Error::Storage(error)) if error.is_locked() => {

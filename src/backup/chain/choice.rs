@@ -3,7 +3,8 @@
 //! # Invariants
 //! - The newest state is the one with the highest revision, regardless of timestamps.
 //! - If a chain is broken, another chain is used only if it reaches the target too.
-//! - A time or a revision is restored with the users that the cluster had then, or without users if the caller asks only for keys.
+//! - A time or a revision is restored with the users that the cluster had then, or without users if the
+//!   caller asks only for keys.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -27,8 +28,9 @@ use crate::progress::Notes;
 use crate::reader::BackupReader;
 use crate::source::Source;
 
-/// Opens `path` as a backup to restore. If `path` names backup chains, first merges one of them up to `target`, and blocks until
-/// that is done. For `Target::End`, a single backup in the same directory is opened instead if it is newer than the chains.
+/// Opens `path` as a backup to restore. If `path` names backup chains, first merges one of them up to
+/// `target`, and blocks until that is done. For `Target::End`, a single backup in the same directory is
+/// opened instead if it is newer than the chains.
 ///
 /// `part` filters only the keys of a chain: a single backup is opened with all its keys.
 pub fn open(
@@ -48,7 +50,8 @@ pub fn open(
             }
             return Ok(source);
         }
-        // Open the path first, so that a mistyped directory is reported as missing, and not as a single backup.
+        // Open the path first, so that a mistyped directory is reported as missing, and not as a single
+        // backup.
         source.open()?;
         return Err(ChainError::SingleBackup { path: path.to_owned() }.into());
     }
@@ -85,8 +88,8 @@ pub fn open(
     Ok(Source::generated(path, Box::new(move || merged.open())))
 }
 
-/// Returns the newest single backup (one that belongs to no chain) of the chains' cluster in the directory. Returns `None`
-/// unless that backup is newer than all chains.
+/// Returns the newest single backup (one that belongs to no chain) of the chains' cluster in the directory.
+/// Returns `None` unless that backup is newer than all chains.
 fn newer_backup(
     directory: &Directory,
     chains: &[Chain],
@@ -148,9 +151,9 @@ fn merge<'c>(
     let mut users_known_until = None;
     for candidate in &candidates {
         match candidate.merge(directory, part) {
-            // In a full restore, skip this chain if it cannot show which users the cluster had at the target time or revision.
-            // Do not skip it when restoring the newest state. That must work even if the cluster was lost before the backup
-            // command could check the cluster's users.
+            // In a full restore, skip this chain if it cannot show which users the cluster had at the target
+            // time or revision. Do not skip it when restoring the newest state. That must work even if the
+            // cluster was lost before the backup command could check the cluster's users.
             Ok(Merged { users_known_until: Some(known), .. })
                 if matches!(part, Part::Everything) && target != Target::End =>
             {
@@ -161,8 +164,8 @@ fn merge<'c>(
                 return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {
-                // Keep the first fault for the error message, unless that fault is a missing full backup. Such a backup may just
-                // be unfinished, and must not hide the fault of an older chain.
+                // Keep the first fault for the error message, unless that fault is a missing full backup.
+                // Such a backup may just be unfinished, and must not hide the fault of an older chain.
                 if matches!(first_fault, None | Some(Fault::NoBase { .. })) {
                     first_fault = Some(fault);
                 }

@@ -1,4 +1,5 @@
-//! Reads the files of chains from a local directory or from S3, decrypts them, and shows the progress. All calls block.
+//! Reads the files of chains from a local directory or from S3, decrypts them, and shows the progress. All
+//! calls block.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
@@ -25,15 +26,16 @@ use crate::retention::{self, Name};
 use crate::s3::Download;
 use crate::source::read_error;
 
-/// Maximum total size of the change files that are prefetched from S3. A larger file is not prefetched, but streamed when it is
-/// opened.
+/// Maximum total size of the change files that are prefetched from S3. A larger file is not prefetched, but
+/// streamed when it is opened.
 const PREFETCH_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Maximum number of change files that are prefetched from S3 in one batch. The downloads of a batch share their connections.
+/// Maximum number of change files that are prefetched from S3 in one batch. The downloads of a batch share
+/// their connections.
 const PREFETCH_MAX_COUNT: usize = 512;
 
-/// Maximum number of concurrent downloads from S3. They run concurrently because a day of changes is thousands of small files,
-/// each of which takes a round trip.
+/// Maximum number of concurrent downloads from S3. They run concurrently because a day of changes is
+/// thousands of small files, each of which takes a round trip.
 const DOWNLOADS_MAX_COUNT: usize = 16;
 
 /// Whether `path` refers to backup chains rather than to a single backup. That is so for a directory, for
@@ -69,8 +71,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Opens the directory that `location` refers to, and finds its backup chains. If `location` ends in a chain name or a
-    /// prefix of one, finds only the matching chains.
+    /// Opens the directory that `location` refers to, and finds its backup chains. If `location` ends in a
+    /// chain name or a prefix of one, finds only the matching chains.
     fn index(location: &Path, args: &Access) -> Result<(Self, Vec<Indexed>), Error> {
         let unknown = || ChainError::NoSuchChain { path: location.to_owned() };
         let (path, start) = split(location).ok_or_else(unknown)?;
@@ -94,8 +96,8 @@ impl Directory {
         Ok((directory, outlines))
     }
 
-    /// Like [`Self::list`], but leaves out the chains that do not matter for the states from `first` to `last`. Fails
-    /// unless there is at least one chain, and all chains are of one cluster.
+    /// Like [`Self::list`], but leaves out the chains that do not matter for the states from `first` to
+    /// `last`. Fails unless there is at least one chain, and all chains are of one cluster.
     pub(super) fn of_one_cluster(
         location: &Path,
         args: &Access,
@@ -137,8 +139,9 @@ impl Directory {
         block_on(async move || requests(&Destination::new(path, s3)?.into_directory()).await)
     }
 
-    /// Lists the directory's single backups (those that belong to no chain) that have generated names, the oldest first. If the
-    /// location names a cluster, lists only that cluster's backups. If it names one chain, lists none.
+    /// Lists the directory's single backups (those that belong to no chain) that have generated names, the
+    /// oldest first. If the location names a cluster, lists only that cluster's backups. If it names one
+    /// chain, lists none.
     pub(super) fn single_backups(&self) -> Result<Vec<Name>, StorageError> {
         let all = self.request(retention::list)?;
         let named = name::split_cluster(&self.start);
@@ -147,8 +150,8 @@ impl Directory {
         Ok(all.into_iter().map(|(name, _)| name).filter(is_meant).collect())
     }
 
-    /// Whether a chain has lost its newest files since it was listed. That suggests that the backup command is deleting the
-    /// chain as too old (`--keep`), because it deletes the newest files first.
+    /// Whether a chain has lost its newest files since it was listed. That suggests that the backup command
+    /// is deleting the chain as too old (`--keep`), because it deletes the newest files first.
     pub(super) fn is_expiring(&self, chain: &Chain) -> Result<bool, StorageError> {
         let now = self.request(async |stored| listing::list(stored, &[chain.id]).await)?;
         Ok(!now.iter().any(|other| other.extent() >= chain.extent()))
@@ -159,8 +162,9 @@ impl Directory {
         self.path.join(name)
     }
 
-    /// Downloads a batch of change files from S3 into memory, for later calls of `open`. `next` lists the files in the order in
-    /// which they will be opened. Does nothing if the first of them is already in memory, or if the directory is local.
+    /// Downloads a batch of change files from S3 into memory, for later calls of `open`. `next` lists the
+    /// files in the order in which they will be opened. Does nothing if the first of them is already in
+    /// memory, or if the directory is local.
     pub(super) fn prefetch(&mut self, chain: ChainId, next: &[ChangeFile]) -> Result<(), StorageError> {
         if !self.is_remote || next.first().is_none_or(|file| self.prefetched.contains_key(&file.name(chain)))
         {
@@ -187,8 +191,8 @@ impl Directory {
                     Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => {
                         return Err(error);
                     }
-                    // Ignore a file that is too large or cannot be fetched, because it may never be needed. If it is needed,
-                    // `open` requests it again.
+                    // Ignore a file that is too large or cannot be fetched, because it may never be needed.
+                    // If it is needed, `open` requests it again.
                     Ok(None) | Err(_) => {}
                 }
             }
@@ -196,8 +200,8 @@ impl Directory {
         })
     }
 
-    /// Opens the file `name` in the directory, and decrypts it if needed. `bar` advances by the bytes read from storage, before
-    /// decryption.
+    /// Opens the file `name` in the directory, and decrypts it if needed. `bar` advances by the bytes read
+    /// from storage, before decryption.
     pub(super) fn open(&mut self, name: &str, bar: &ProgressBar) -> Result<Box<dyn Read>, Error> {
         let path = self.path(name);
         let failed = |error| read_error(&path, error);
@@ -216,8 +220,8 @@ impl Directory {
     }
 }
 
-/// Runs the async function `requests` to completion, and blocks until it is done. It uses a new thread with its own Tokio
-/// runtime, because the caller is blocking the command's runtime.
+/// Runs the async function `requests` to completion, and blocks until it is done. It uses a new thread with
+/// its own Tokio runtime, because the caller is blocking the command's runtime.
 fn block_on<T: Send>(requests: impl AsyncFnOnce() -> T + Send) -> T {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

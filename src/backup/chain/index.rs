@@ -1,5 +1,5 @@
-//! Finds the chains in a directory, and chooses those whose files must be listed. A directory may have millions of
-//! files, so on S3 this takes one small request for each chain, and skips the other names.
+//! Finds the chains in a directory, and chooses those whose files must be listed. A directory may have
+//! millions of files, so on S3 this takes one small request for each chain, and skips the other names.
 //!
 //! # Invariants
 //!
@@ -15,16 +15,16 @@ use super::target::Target;
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
-/// The most files of a local directory that are in memory at once, unless one chain has more. They take about 28 MB.
-/// Each batch needs a pass over the whole directory.
+/// The most files of a local directory that are in memory at once, unless one chain has more. They take about
+/// 28 MB. Each batch needs a pass over the whole directory.
 const BATCH_FILES_MAX_COUNT: usize = 500_000;
 
-/// A restore lists this many chains that have a full backup on each side of its target. They can stand in for a broken
-/// chain, or show that a clock was wrong. It is as many as the service keeps by default.
+/// A restore lists this many chains that have a full backup on each side of its target. They can stand in for
+/// a broken chain, or show that a clock was wrong. It is as many as the service keeps by default.
 const NEIGHBOURS_COUNT: usize = 7;
 
-/// A chain is not continued once this many chains have begun after its end. The margin is for full backups that are
-/// still being uploaded.
+/// A chain is not continued once this many chains have begun after its end. The margin is for full backups
+/// that are still being uploaded.
 const OVERTAKING_COUNT: usize = NEIGHBOURS_COUNT - 2;
 
 /// What is known about a chain before its files are listed.
@@ -51,7 +51,8 @@ pub async fn index(directory: &Destination, prefix: &str) -> Result<Vec<Indexed>
     Ok(chains.into_values().collect())
 }
 
-/// Whether so many chains have begun after `end` that a restore could overlook a file that continues `chain` from there.
+/// Whether so many chains have begun after `end` that a restore could overlook a file that continues `chain`
+/// from there.
 pub async fn is_overtaken(
     directory: &Destination,
     chain: ChainId,
@@ -81,8 +82,8 @@ pub fn batches(directory: &Destination, chains: &[Indexed]) -> Vec<Vec<ChainId>>
     batches
 }
 
-/// Chooses the chains of one cluster that matter for the states from `first` to `last`. Those are the chains that begin
-/// near these states, and any earlier chain that was still written when they began.
+/// Chooses the chains of one cluster that matter for the states from `first` to `last`. Those are the chains
+/// that begin near these states, and any earlier chain that was still written when they began.
 pub(super) async fn relevant(
     directory: &Destination,
     chains: &[Indexed],
@@ -102,7 +103,8 @@ pub(super) async fn relevant(
 }
 
 fn neighbourhood(chains: &[Indexed], first: Target, last: Target) -> Range<usize> {
-    // If a clock was wrong, the chains are not ordered by time. The range then spans all that are out of order.
+    // If a clock was wrong, the chains are not ordered by time. The range then spans all that are out of
+    // order.
     let start = chains.iter().position(|chain| !first.includes(chain.id.base)).unwrap_or(chains.len());
     let end = chains.iter().rposition(|chain| last.includes(chain.id.base)).map_or(0, |index| index + 1);
     let has_base = |index: &usize| chains[*index].has_base;
@@ -111,9 +113,9 @@ fn neighbourhood(chains: &[Indexed], first: Target, last: Target) -> Range<usize
     before.unwrap_or(0)..after.unwrap_or(chains.len())
 }
 
-/// Finds the cluster's chains that have changes after the start of `chain`. On S3, it is sure to find only those in
-/// which a file begins after that start. That suffices for the newest state, because a writer asks [`is_overtaken`]
-/// before it stores a file that spans a pause.
+/// Finds the cluster's chains that have changes after the start of `chain`. On S3, it is sure to find only
+/// those in which a file begins after that start. That suffices for the newest state, because a writer asks
+/// [`is_overtaken`] before it stores a file that spans a pause.
 async fn written_after(directory: &Destination, chain: ChainId) -> Result<BTreeSet<ChainId>, StorageError> {
     let mut parser = Parser::default();
     let mut found = BTreeSet::new();

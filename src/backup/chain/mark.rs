@@ -1,5 +1,5 @@
-//! Defines the mark: a 64-bit number in a change file's name. It holds what a writer and a listing must know about the file,
-//! because neither can decrypt the file.
+//! Defines the mark: a 64-bit number in a change file's name. It holds what a writer and a listing must know
+//! about the file, because neither can decrypt the file.
 //!
 //! There are two layouts. Bit 39 is set in layout 2, whose other 63 bits are, from the highest:
 //!
@@ -11,10 +11,11 @@
 //! | 12 | a digest of the users at the file's end, or 0 if they are not known |
 //! | 16 | a 1, and the lowest bits of the second in which the last revision was written; 0 if that is not known |
 //!
-//! A seal is a file without changes that describes the chain's full backup. In place of the last two fields, it has a digest of
-//! the recipients, which are the keys that the chain is encrypted to.
+//! A seal is a file without changes that describes the chain's full backup. In place of the last two fields,
+//! it has a digest of the recipients, which are the keys that the chain is encrypted to.
 //!
-//! Release 0.1.3 writes layout 1. Its witness is a revision whose time is recorded in order to detect a rollback:
+//! Release 0.1.3 writes layout 1. Its witness is a revision whose time is recorded in order to detect a
+//! rollback:
 //!
 //! | bits | content |
 //! |---|---|
@@ -22,8 +23,8 @@
 //! | 20 | how many revisions the witness is before the file's last one, plus 1; 0 without a witness; always below 2^19 |
 //! | 20 | the lowest bits of the second in which the witness was written |
 //!
-//! Release 0.1.3 restores files of both layouts. If it finds a chain of layout 2, it starts a separate chain. Both layouts must
-//! stay stable.
+//! Release 0.1.3 restores files of both layouts. If it finds a chain of layout 2, it starts a separate chain.
+//! Both layouts must stay stable.
 
 use aspen_model::Revision;
 
@@ -32,7 +33,8 @@ const CHECKSUM_BITS: u32 = 18;
 const SECOND_BITS: u32 = 15;
 const RECIPIENTS_BITS: u32 = 28;
 
-/// A mark stores a file's size modulo this number. It is a prime, so that the remainder changes if the file loses entire blocks.
+/// A mark stores a file's size modulo this number. It is a prime, so that the remainder changes if the file
+/// loses entire blocks.
 const SIZE_MODULUS: u64 = 16_381;
 
 /// A mark stores a digest of the cluster's users, roles and clients. That digest is always below this number.
@@ -49,11 +51,12 @@ pub enum Kind {
     Timed = 0,
     /// The file has all changes, but not their times.
     Untimed = 1,
-    /// The file has changes without their times, because the cluster did not answer when the backup command asked for the times.
-    /// A later file repeats these changes, so the chain never continues from the end of this file.
+    /// The file has changes without their times, because the cluster did not answer when the backup command
+    /// asked for the times. A later file repeats these changes, so the chain never continues from the end of
+    /// this file.
     Provisional = 2,
-    /// The file has no changes. Its name records the size and checksum of the chain's full backup, and a digest of the chain's
-    /// encryption keys.
+    /// The file has no changes. Its name records the size and checksum of the chain's full backup, and a
+    /// digest of the chain's encryption keys.
     Seal = 3,
 }
 
@@ -75,8 +78,8 @@ impl Sum {
     }
 }
 
-/// A revision in the chain, and the second in which the cluster wrote it. If the cluster later reports another time for that
-/// revision, the cluster was rolled back.
+/// A revision in the chain, and the second in which the cluster wrote it. If the cluster later reports
+/// another time for that revision, the cluster was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witness {
     pub revision: Revision,
@@ -94,7 +97,8 @@ impl Witness {
 pub struct Users {
     /// Whether users, roles or clients may have changed between the file's start and its end.
     pub may_differ: bool,
-    /// A digest of the users, roles and clients at the file's end, if they are known. It is below [`USERS_MODULUS`].
+    /// A digest of the users, roles and clients at the file's end, if they are known. It is below
+    /// [`USERS_MODULUS`].
     pub digest: Option<u64>,
 }
 
@@ -102,8 +106,8 @@ impl Users {
     pub const UNKNOWN: Self = Self { may_differ: true, digest: None };
 }
 
-/// A 64-bit number in a change file's name that describes the file, such as its kind, size and checksum. It can be read without
-/// decrypting the file. The module's documentation shows its bits.
+/// A 64-bit number in a change file's name that describes the file, such as its kind, size and checksum. It
+/// can be read without decrypting the file. The module's documentation shows its bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub u64);
 
@@ -128,8 +132,8 @@ impl Mark {
         self.0 & (1 << LAYOUT_BIT) == 0
     }
 
-    /// Extracts the field that is `bits` wide and starts at `lowest_bit`. Bit positions are counted without `LAYOUT_BIT`.
-    /// Returns `None` for a mark of layout 1, the format of release 0.1.3.
+    /// Extracts the field that is `bits` wide and starts at `lowest_bit`. Bit positions are counted without
+    /// `LAYOUT_BIT`. Returns `None` for a mark of layout 1, the format of release 0.1.3.
     fn field(self, lowest_bit: u32, bits: u32) -> Option<u64> {
         let fields = ((self.0 >> (LAYOUT_BIT + 1)) << LAYOUT_BIT) | low(self.0, LAYOUT_BIT);
         (!self.is_of_layout_1()).then(|| low(fields >> lowest_bit, bits))
@@ -144,8 +148,9 @@ impl Mark {
         }
     }
 
-    /// Returns what the mark says about users, roles and clients. A mark from release 0.1.3 (layout 1) never reports that they
-    /// have changed. So a reader must also compare the users that are stored inside the files.
+    /// Returns what the mark says about users, roles and clients. A mark from release 0.1.3 (layout 1) never
+    /// reports that they have changed. So a reader must also compare the users that are stored inside the
+    /// files.
     pub fn users(self) -> Users {
         if self.kind() == Kind::Seal {
             return Users::UNKNOWN;
@@ -154,14 +159,14 @@ impl Mark {
         Users { may_differ: self.field(60, 1) == Some(1), digest }
     }
 
-    /// Whether `bytes` matches the file size that this mark records. A mark from release 0.1.3 (layout 1) records no size, and
-    /// matches any size except 0.
+    /// Whether `bytes` matches the file size that this mark records. A mark from release 0.1.3 (layout 1)
+    /// records no size, and matches any size except 0.
     pub fn allows_size(self, bytes: u64) -> bool {
         bytes > 0 && self.field(28 + CHECKSUM_BITS, 14).is_none_or(|size| size == bytes % SIZE_MODULUS)
     }
 
-    /// Whether `sum` matches the size and checksum that this mark records. A mark from release 0.1.3 (layout 1) records neither,
-    /// and matches any `sum`.
+    /// Whether `sum` matches the size and checksum that this mark records. A mark from release 0.1.3
+    /// (layout 1) records neither, and matches any `sum`.
     pub fn allows(self, sum: Sum) -> bool {
         self.field(28, 32).is_none_or(|field| field == sum.field())
     }
@@ -174,8 +179,8 @@ impl Mark {
         }
     }
 
-    /// Returns the revision and write time that this mark records, if any. They serve to detect a rollback of the cluster. `end`
-    /// must be the file's last revision.
+    /// Returns the revision and write time that this mark records, if any. They serve to detect a rollback of
+    /// the cluster. `end` must be the file's last revision.
     pub fn witness(self, end: Revision) -> Option<Witness> {
         let distance = match self.field(SECOND_BITS, 1) {
             None => low(self.0 >> 20, 20).checked_sub(1)?,

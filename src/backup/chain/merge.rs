@@ -1,7 +1,7 @@
 //! Merges a chain's full backup and its changes into an ordinary backup.
 //!
-//! A backup begins with its leases and its number of keys, which are known only after the merge. So the merged rows first go
-//! into a temporary file. Each time the backup is read, it is encoded from that file.
+//! A backup begins with its leases and its number of keys, which are known only after the merge. So the
+//! merged rows first go into a temporary file. Each time the backup is read, it is encoded from that file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -24,17 +24,17 @@ use crate::progress::byte_bar;
 use crate::scratch::{Run, RunReader, RunWriter, Scratch};
 use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
 
-/// Maximum number of change files after the restore target to search for the leases' times to live. The search needs a file with
-/// a catalog (a list of all leases, users and roles). One file is not enough, because during a failover each running backup
-/// command stores one file without a catalog.
+/// Maximum number of change files after the restore target to search for the leases' times to live. The
+/// search needs a file with a catalog (a list of all leases, users and roles). One file is not enough,
+/// because during a failover each running backup command stores one file without a catalog.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;
 
 /// How much of the restored state the caller needs.
 #[derive(Clone, Copy)]
 pub enum Part<'p> {
     Everything,
-    /// Only the leases, and the keys for which this function returns true. The result's users may not be those that the cluster
-    /// had at the restore target.
+    /// Only the leases, and the keys for which this function returns true. The result's users may not be
+    /// those that the cluster had at the restore target.
     Keys(&'p dyn Fn(&[u8]) -> bool),
 }
 
@@ -51,8 +51,8 @@ pub(super) struct Merged {
     pub(super) at: Position,
     pub(super) skipped_fault: Option<Fault>,
     pub(super) unrecorded_leases: usize,
-    /// The last position (revision and time), up to the restore target, at which the cluster's users are known. It is `None` if
-    /// they are known at the target itself.
+    /// The last position (revision and time), up to the restore target, at which the cluster's users are
+    /// known. It is `None` if they are known at the target itself.
     pub(super) users_known_until: Option<Position>,
     header: BackupHeader,
     pub(super) catalog: BackupCatalog,
@@ -93,8 +93,8 @@ impl Merged {
             lease.ttl_s = UNRECORDED_LEASE_TTL_S;
             unrecorded_leases += 1;
         }
-        // Mark the backup so that a restored cluster does not continue numbering revisions from this backup's revision. Clients
-        // may already have seen later revisions.
+        // Mark the backup so that a restored cluster does not continue numbering revisions from this backup's
+        // revision. Clients may already have seen later revisions.
         catalog.keeps_revisions = false;
         let origin = BackupOrigin { created_ms: replay.at.time_ms, ..header.origin };
         let header = BackupHeader { origin, revision: replay.at.revision, keys: rows.records };
@@ -116,8 +116,8 @@ impl Merged {
     }
 }
 
-/// Returns the leases from the first change file after `stop` that records leases. Reads at most `LOOK_AHEAD_MAX_COUNT` files.
-/// The restore does not depend on those files, so errors are ignored.
+/// Returns the leases from the first change file after `stop` that records leases. Reads at most
+/// `LOOK_AHEAD_MAX_COUNT` files. The restore does not depend on those files, so errors are ignored.
 fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<Vec<BackupLease>> {
     let later = chain.changes.iter().filter(|file| !stop.needs(file));
     later.take(LOOK_AHEAD_MAX_COUNT).find_map(|file| {
@@ -127,22 +127,22 @@ fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<V
     })
 }
 
-/// Returns the leases to restore, ordered by ID: all in `used`, and as many in `recorded` as the cluster's lease limit allows. A
-/// lease whose time to live is unknown gets 0.
+/// Returns the leases to restore, ordered by ID: all in `used`, and as many in `recorded` as the cluster's
+/// lease limit allows. A lease whose time to live is unknown gets 0.
 ///
 /// - `used` has the leases that restored keys are attached to.
 /// - `recorded` is the chain's last list of leases up to the restore target.
 /// - `later` is a list from after the target. It only supplies times to live.
 fn leases(mut used: BTreeMap<i64, u64>, recorded: &[BackupLease], later: &[BackupLease]) -> Vec<BackupLease> {
     for lease in recorded {
-        // Stop adding recorded leases at the cluster's lease limit. They were recorded a little earlier than the keys, so
-        // together with the used leases they can exceed it.
+        // Stop adding recorded leases at the cluster's lease limit. They were recorded a little earlier than
+        // the keys, so together with the used leases they can exceed it.
         if (used.len() as u64) < limits::LEASES_MAX_COUNT {
             used.entry(lease.id).or_default();
         }
     }
-    // Take the longest time to live, so that no lease expires early. The records can differ, because an ID can be granted again
-    // with another time to live.
+    // Take the longest time to live, so that no lease expires early. The records can differ, because an ID
+    // can be granted again with another time to live.
     for lease in recorded.iter().chain(later) {
         used.entry(lease.id).and_modify(|ttl_s| *ttl_s = lease.ttl_s.max(*ttl_s));
     }
@@ -157,7 +157,8 @@ fn encode(row: &BackupRow<'_>) -> Vec<u8> {
     encoded
 }
 
-/// Merges the rows of the full backup with the sorted changes, in key order. A change replaces the backup's row with the same key.
+/// Merges the rows of the full backup with the sorted changes, in key order. A change replaces the backup's
+/// row with the same key.
 struct Join {
     changes: Sorted,
     rows: RunWriter,

@@ -30,8 +30,8 @@ pub struct Base {
     pub bytes: u64,
 }
 
-/// Describes a change file of a backup chain, using only the file's name and size. These values sort by start position, so each
-/// file comes after the file that it continues.
+/// Describes a change file of a backup chain, using only the file's name and size. These values sort by start
+/// position, so each file comes after the file that it continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeFile {
     pub from: Position,
@@ -39,13 +39,14 @@ pub struct ChangeFile {
     pub mark: Mark,
     pub is_encrypted: bool,
     pub bytes: u64,
-    /// Whether this value stands for several consecutive files, in the outline of a chain. It then has their total size
-    /// and the mark of the last one, and no name.
+    /// Whether this value stands for several consecutive files, in the outline of a chain. It then has their
+    /// total size and the mark of the last one, and no name.
     pub is_run: bool,
 }
 
 impl ChangeFile {
-    /// Whether the backup command may append the next change file at the end of this one. It is false for two kinds of file:
+    /// Whether the backup command may append the next change file at the end of this one. It is false for two
+    /// kinds of file:
     ///
     /// - A provisional file, whose changes a later file will repeat.
     /// - A seal, which only describes the chain's full backup and has no changes.
@@ -94,18 +95,20 @@ pub(super) fn split_cluster(name: &str) -> Option<(ClusterId, &str)> {
     Some((cluster_id.parse().ok()?, rest))
 }
 
-/// Returns a text that sorts before the names of the chain's change files that begin at or after `from`, and after the
-/// names of its other change files.
+/// Returns a text that sorts before the names of the chain's change files that begin at or after `from`, and
+/// after the names of its other change files.
 pub(super) fn before_changes(chain: ChainId, from: Position) -> String {
     format!("{}.{}", stem(chain), position(from))
 }
 
-/// Returns a text that sorts after the names of all the chain's change files, and before the name of its full backup.
+/// Returns a text that sorts after the names of all the chain's change files, and before the name of its full
+/// backup.
 pub(super) fn after_changes(chain: ChainId) -> String {
     format!("{}.a", stem(chain))
 }
 
-/// Parses the names of a listing, which may have millions. It accepts only exactly what a writer would generate.
+/// Parses the names of a listing, which may have millions. It accepts only exactly what a writer would
+/// generate.
 #[derive(Default)]
 pub(super) struct Parser {
     /// The chains that were seen so far, by their names.

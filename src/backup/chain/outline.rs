@@ -1,10 +1,11 @@
-//! Reduces chains to outlines, so that years of them fit into memory. In an outline, one entry stands for each run of
-//! consecutive files that are alike. Only the chain that is being read needs all its files.
+//! Reduces chains to outlines, so that years of them fit into memory. In an outline, one entry stands for
+//! each run of consecutive files that are alike. Only the chain that is being read needs all its files.
 //!
 //! # Invariants
 //!
 //! - An outline has the same size, ends, gaps and holes as its chain.
-//! - A run never includes a file that is truncated, provisional or unusually long, or the first file after a gap.
+//! - A run never includes a file that is truncated, provisional or unusually long, or the first file after a
+//!   gap.
 
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,8 @@ use super::timeline::{DISAGREEMENT_MAX_MS, Timeline, UNPAUSED_MAX_MS};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
-/// The files within this time of a moment decide whether another chain contradicts the file that covers the moment.
+/// The files within this time of a moment decide whether another chain contradicts the file that covers the
+/// moment.
 const DETAIL_MS: u64 = UNPAUSED_MAX_MS + DISAGREEMENT_MAX_MS;
 
 impl Chain {
@@ -81,7 +83,8 @@ fn is_near(file: &ChangeFile, times_ms: &[u64], margin_ms: u64) -> bool {
     times_ms.get(next).is_some_and(|ms| *ms <= file.to.time_ms + margin_ms)
 }
 
-/// Lists these chains, and returns their outlines. They have the detail that a restore of `time_ms` needs, if it is given.
+/// Lists these chains, and returns their outlines. They have the detail that a restore of `time_ms` needs, if
+/// it is given.
 pub async fn outlines(
     directory: &Destination,
     chains: &[Indexed],
@@ -95,8 +98,8 @@ pub async fn outlines(
     Ok(outlines)
 }
 
-/// Lists a chain again if one of its runs overlaps a pause in the cluster's chains. Only the separate files show whether
-/// they contradict the times of that pause.
+/// Lists a chain again if one of its runs overlaps a pause in the cluster's chains. Only the separate files
+/// show whether they contradict the times of that pause.
 pub(super) async fn add_detail(
     directory: &Destination,
     outlines: &mut [Chain],

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - A file is used only if earlier intact files reach its start position.
-//! - Overlapping files must have the same changes up to the target. Otherwise the replay fails, and reports the start of the
-//!   overlap as the last position that can be restored.
+//! - Overlapping files must have the same changes up to the target. Otherwise the replay fails, and reports
+//!   the start of the overlap as the last position that can be restored.
 //! - A missing or corrupt file is skipped only if other files have all of its changes up to the target.
 
 use std::collections::BTreeMap;
@@ -40,8 +40,8 @@ pub struct Change<'c> {
     pub put: Option<BackupRow<'c>>,
 }
 
-/// A callback that receives each change. If a file proves corrupt partway, the callback may receive that file's changes a second
-/// time, from another file.
+/// A callback that receives each change. If a file proves corrupt partway, the callback may receive that
+/// file's changes a second time, from another file.
 type Apply<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), Error>;
 
 /// A hash of each revision's changes, by which overlapping files are compared.
@@ -49,18 +49,19 @@ type Digests = BTreeMap<Revision, u64>;
 
 pub(super) struct Replay {
     stop: Stop,
-    /// The furthest position (revision and time) that the intact files read so far reach. It may be past the target.
+    /// The furthest position (revision and time) that the intact files read so far reach. It may be past the
+    /// target.
     reached: Position,
     /// The position to which the changes are replayed so far. Unlike `reached`, it is never past the target.
     pub(super) at: Position,
-    /// The highest revision from which any change was applied. It is ahead of `at` if a file proved corrupt after some of its
-    /// changes were applied. This revision may then be applied only in part.
+    /// The highest revision from which any change was applied. It is ahead of `at` if a file proved corrupt
+    /// after some of its changes were applied. This revision may then be applied only in part.
     begun: Revision,
     pub(super) catalogs: Catalogs,
     /// What was wrong with the first file that the replay had to skip, if any.
     pub(super) skipped_fault: Option<Fault>,
-    /// The hashes of the revisions that were already read and that a later file may repeat. They are kept to check that both
-    /// files agree.
+    /// The hashes of the revisions that were already read and that a later file may repeat. They are kept to
+    /// check that both files agree.
     digests: Digests,
 }
 
@@ -71,8 +72,8 @@ impl Replay {
         stop: Stop,
         apply: Apply<'_>,
     ) -> Result<Self, Error> {
-        // Open the full backup first, so that a wrong decryption key or a missing backup is reported before the slow reading of
-        // all changes.
+        // Open the full backup first, so that a wrong decryption key or a missing backup is reported before
+        // the slow reading of all changes.
         let catalog = BaseReader::open(directory, chain, &ProgressBar::hidden())?.0.catalog();
         let mut replay = Self::new(stop, chain.id.base, Catalogs::new(stop, chain.id.base, catalog));
         let target = stop.target;
@@ -127,9 +128,10 @@ impl Replay {
         }
     }
 
-    /// Reads one change file, and passes each change up to the target to `apply`, unless it was already applied. Fails if the
-    /// file disagrees with an earlier file about a revision up to the target. `next` is the revision at which the next file
-    /// starts, so only revisions after `next` can appear again in a later file.
+    /// Reads one change file, and passes each change up to the target to `apply`, unless it was already
+    /// applied. Fails if the file disagrees with an earlier file about a revision up to the target. `next` is
+    /// the revision at which the next file starts, so only revisions after `next` can appear again in a later
+    /// file.
     fn read(
         &mut self,
         mut reader: ChangeReader<Box<dyn Read>>,
@@ -153,8 +155,9 @@ impl Replay {
                     if self.stop.includes(position) {
                         at = at.join(position);
                     } else if position.revision <= self.stop.revision {
-                        // This revision is part of the state to restore, although this file dates it after the target time. That
-                        // happens because two writers can give one revision different times.
+                        // This revision is part of the state to restore, although this file dates it after
+                        // the target time. That happens because two writers can give one revision different
+                        // times.
                         at.revision = at.revision.max(position.revision);
                     }
                     continue;
@@ -186,8 +189,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns the first revision for which `file` and an earlier file have different changes. `digests` has the hashes of
-    /// `file`'s revisions.
+    /// Returns the first revision for which `file` and an earlier file have different changes. `digests` has
+    /// the hashes of `file`'s revisions.
     fn disagreement(&self, file: &ChangeFile, digests: &Digests) -> Option<Revision> {
         let (after, last) = (file.from.revision, file.to.revision.min(self.reached.revision));
         let shared = digests.keys().chain(self.digests.keys()).filter(|at| after < **at && **at <= last);
@@ -195,8 +198,8 @@ impl Replay {
     }
 }
 
-/// Hashes one change, for comparing overlapping files. The lease's time to live is left out, because one file's writer may have
-/// known it while the other's did not.
+/// Hashes one change, for comparing overlapping files. The lease's time to live is left out, because one
+/// file's writer may have known it while the other's did not.
 fn digest(key: &[u8], put: Option<BackupRow<'_>>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, put.map(|row| (row.create_revision, row.version, row.lease, row.value))).hash(&mut hasher);

@@ -40,8 +40,8 @@ impl Target {
         }
     }
 
-    /// Whether the position `at` is at or after this target. `end` is the position of the newest state, and is used only if the
-    /// target is `End`.
+    /// Whether the position `at` is at or after this target. `end` is the position of the newest state, and
+    /// is used only if the target is `End`.
     pub(super) fn is_reached(self, at: Position, end: Position) -> bool {
         match self {
             Self::End => at >= end,
@@ -51,8 +51,9 @@ impl Target {
     }
 }
 
-/// Where the replay of a chain stops: the requested target, and the revision that it resolves to. The restored keys depend only
-/// on that revision. The restored leases and users also depend on the target's time.
+/// Where the replay of a chain stops: the requested target, and the revision that it resolves to. The
+/// restored keys depend only on that revision. The restored leases and users also depend on the target's
+/// time.
 #[derive(Clone, Copy)]
 pub(super) struct Stop {
     pub(super) target: Target,

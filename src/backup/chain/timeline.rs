@@ -1,12 +1,12 @@
-//! Computes which times the backup chains of one cluster can restore, and the holes (the periods that they cannot restore). It
-//! uses only the names of the chains' files.
+//! Computes which times the backup chains of one cluster can restore, and the holes (the periods that they
+//! cannot restore). It uses only the names of the chains' files.
 //!
 //! # Invariants
 //!
-//! - A time can be restored only in two cases. Either it is covered by a file that records the times of its changes. Or it lies
-//!   between two chains, and the second begins at the revision at which the first ends.
-//! - If a file covers an unusually long period, the backup command may have paused, or the clock may have jumped. Such a file is
-//!   used only if no other file's times contradict it.
+//! - A time can be restored only in two cases. Either it is covered by a file that records the times of its
+//!   changes. Or it lies between two chains, and the second begins at the revision at which the first ends.
+//! - If a file covers an unusually long period, the backup command may have paused, or the clock may have
+//!   jumped. Such a file is used only if no other file's times contradict it.
 
 use aspen_model::clock::whole_second_ms;
 use aspen_store::copies::backup::{ChainId, Position};
@@ -16,22 +16,24 @@ use super::mark::Kind;
 use super::name::ChangeFile;
 use crate::error::chain::Why;
 
-/// The longest time that a change file can cover if the backup command ran without a pause. A running command stores a file at
-/// least once a minute.
+/// The longest time that a change file can cover if the backup command ran without a pause. A running command
+/// stores a file at least once a minute.
 pub(super) const UNPAUSED_MAX_MS: u64 = 90_000;
 
-/// How much the times that two backup commands record for one revision may differ before they count as a contradiction.
+/// How much the times that two backup commands record for one revision may differ before they count as a
+/// contradiction.
 pub(super) const DISAGREEMENT_MAX_MS: u64 = 10_000;
 
-/// A period that one backup chain covers. It starts just after the position `from`, and includes the position `to`.
+/// A period that one backup chain covers. It starts just after the position `from`, and includes the position
+/// `to`.
 #[derive(Clone, Copy)]
 pub(super) struct Span<'c> {
     pub(super) chain: &'c Chain,
     pub(super) from: Position,
     pub(super) to: Position,
     pub(super) proof: Proof<'c>,
-    /// A chain whose times contradict this span, if any. Such a chain has a later revision at an earlier time, or an earlier
-    /// revision at a later time.
+    /// A chain whose times contradict this span, if any. Such a chain has a later revision at an earlier
+    /// time, or an earlier revision at a later time.
     pub(super) contradicted_by: Option<ChainId>,
 }
 
@@ -66,17 +68,17 @@ impl Span<'_> {
     }
 }
 
-/// Whether the cluster had the same users at the end of `chain` and at the start of `next`. It compares the digests of the users
-/// that change files have in their names. Returns true if `chain` was written by release 0.1.3, whose file names have no such
-/// digest.
+/// Whether the cluster had the same users at the end of `chain` and at the start of `next`. It compares the
+/// digests of the users that change files have in their names. Returns true if `chain` was written by release
+/// 0.1.3, whose file names have no such digest.
 pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
     let (last, first) = (chain.last_final(), next.changes.iter().find(|file| file.is_final()));
     let digests = [last, first].map(|file| file.and_then(|file| file.mark.users().digest));
     digests[0] == digests[1] || last.is_some_and(|file| file.mark.is_of_layout_1())
 }
 
-/// A period to which the backup chains cannot restore the cluster. It begins just after the time of `from`, and includes the
-/// time of `to`. Times before the first chain or after the last one do not count as holes.
+/// A period to which the backup chains cannot restore the cluster. It begins just after the time of `from`,
+/// and includes the time of `to`. Times before the first chain or after the last one do not count as holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
     /// The chain in which the hole begins, or after whose end it begins.
@@ -86,8 +88,8 @@ pub struct Hole {
     pub why: Why,
 }
 
-/// The periods that the backup chains cover, ordered by start time. If a chain has a missing file, the change files after that
-/// gap are left out.
+/// The periods that the backup chains cover, ordered by start time. If a chain has a missing file, the change
+/// files after that gap are left out.
 pub(super) struct Timeline<'c>(Vec<Span<'c>>);
 
 impl<'c> Timeline<'c> {
@@ -100,8 +102,9 @@ impl<'c> Timeline<'c> {
             spans.push(span(chain.id.base, chain.id.base, Proof::Successor(chain)));
             let files = chain.linked().filter(|file| file.mark.kind() != Kind::Seal);
             spans.extend(files.map(|file| span(file.from, file.to, Proof::File(file))));
-            // Add a span from this chain's end to the start of a chain that begins at the same revision. Do so only if the end
-            // time is reliable: an untimed or provisional file may have an end time before its last change.
+            // Add a span from this chain's end to the start of a chain that begins at the same revision. Do
+            // so only if the end time is reliable: an untimed or provisional file may have an end time before
+            // its last change.
             if chain.last().is_none_or(|last| matches!(last.mark.kind(), Kind::Timed | Kind::Seal)) {
                 let end = chain.end();
                 let next = chains.get(chains.partition_point(|it| it.id.base <= end));
@@ -114,19 +117,22 @@ impl<'c> Timeline<'c> {
         Self(spans)
     }
 
-    /// Returns the spans (periods that a backup chain covers) that contain `time_ms`, including spans that cannot be restored.
+    /// Returns the spans (periods that a backup chain covers) that contain `time_ms`, including spans that
+    /// cannot be restored.
     pub(super) fn at(&self, time_ms: u64) -> impl Iterator<Item = &Span<'c>> {
         self.0.iter().filter(move |span| span.from.time_ms < time_ms && time_ms <= span.to.time_ms)
     }
 
-    /// Returns the times with which other files are compared, to find out whether they contradict an unusually long span.
+    /// Returns the times with which other files are compared, to find out whether they contradict an
+    /// unusually long span.
     pub(super) fn pause_limits_ms(&self) -> impl Iterator<Item = u64> {
         let pauses = self.0.iter().filter(|span| span.is_paused());
         pauses
             .flat_map(|span| [span.from.time_ms + DISAGREEMENT_MAX_MS, span.to.time_ms - DISAGREEMENT_MAX_MS])
     }
 
-    /// For a time that cannot be restored, returns the nearest positions before and after it whose keys can be restored.
+    /// For a time that cannot be restored, returns the nearest positions before and after it whose keys can
+    /// be restored.
     pub(super) fn around(&self, time_ms: u64) -> (Option<Position>, Option<Position>) {
         let usable = || self.0.iter().filter(|span| span.has_keys());
         let before = usable().map(|span| span.to).filter(|at| at.time_ms < time_ms);
@@ -134,8 +140,8 @@ impl<'c> Timeline<'c> {
         (before.max_by_key(|at| at.time_ms), after)
     }
 
-    /// Returns the gaps between the spans (periods that a backup chain covers) for which `is_usable` returns true. A gap is
-    /// reported only if a full-second time, such as 12:00:01.000, falls within it.
+    /// Returns the gaps between the spans (periods that a backup chain covers) for which `is_usable` returns
+    /// true. A gap is reported only if a full-second time, such as 12:00:01.000, falls within it.
     fn gaps(&self, is_usable: impl Fn(&Span<'_>) -> bool) -> Vec<Hole> {
         let Some(last) = self.0.iter().max_by_key(|span| span.to.time_ms) else { return Vec::new() };
         let end = Span { from: last.to, ..*last };
@@ -167,8 +173,8 @@ fn find_contradictions(spans: &mut [Span<'_>]) {
     let timed = spans.iter().filter(|span| span.has_keys());
     let mut points: Vec<_> = timed.map(|span| (span.to, span.chain.id)).collect();
     points.sort_unstable();
-    // `points` is ordered by revision. Compute `latest[i]` as the latest time in `points[..=i]`, and `earliest[i]` as the
-    // earliest time in `points[i..]`.
+    // `points` is ordered by revision. Compute `latest[i]` as the latest time in `points[..=i]`, and
+    // `earliest[i]` as the earliest time in `points[i..]`.
     let mut latest: Vec<_> = points.iter().map(|(at, chain)| (at.time_ms, *chain)).collect();
     let mut earliest = latest.clone();
     for index in 1..points.len() {
@@ -185,7 +191,8 @@ fn find_contradictions(spans: &mut [Span<'_>]) {
     }
 }
 
-/// Returns the periods that the chains cannot restore, the earliest first. The chains of each cluster are considered separately.
+/// Returns the periods that the chains cannot restore, the earliest first. The chains of each cluster are
+/// considered separately.
 pub fn holes(chains: &[Chain]) -> Vec<Hole> {
     let mut all = Vec::new();
     for cluster_id in std::collections::BTreeSet::from_iter(chains.iter().map(|chain| chain.id.cluster_id)) {

@@ -1,4 +1,5 @@
-//! Uses backup chains to find the revision that a cluster had at a given time, or reports why the chains cannot tell.
+//! Uses backup chains to find the revision that a cluster had at a given time, or reports why the chains
+//! cannot tell.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -20,7 +21,8 @@ use crate::error::Error;
 use crate::error::chain::{ChainError, Fault, Why, time};
 use crate::progress::Notes;
 
-/// Returns the last revision that the cluster wrote before `time_ms`, according to the backup chains at `path`.
+/// Returns the last revision that the cluster wrote before `time_ms`, according to the backup chains at
+/// `path`.
 pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>) -> Result<Revision, Error> {
     let target = Target::Time(time_ms);
     let (mut directory, chains) = Directory::of_one_cluster(path, access, target, target)?;
@@ -28,8 +30,8 @@ pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>)
     Ok(resolve(&mut directory, &chains, time_ms, notes)?[0].1)
 }
 
-/// Returns the revision at `time_ms` in each chain that covers that time, the best chain first. A chain is left out if its file
-/// for that time cannot be read. The result is never empty.
+/// Returns the revision at `time_ms` in each chain that covers that time, the best chain first. A chain is
+/// left out if its file for that time cannot be read. The result is never empty.
 pub(super) fn resolve<'c>(
     directory: &mut Directory,
     chains: &'c [Chain],
@@ -67,8 +69,9 @@ pub(super) fn resolve<'c>(
         }
     }
     let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
-    // Before reporting the faulty file, replay the chain up to its start. A wrong decryption key or an earlier fault is then
-    // reported instead. So the error always names a position that can really be restored.
+    // Before reporting the faulty file, replay the chain up to its start. A wrong decryption key or an
+    // earlier fault is then reported instead. So the error always names a position that can really be
+    // restored.
     let chain = directory.expand(chain)?;
     Replay::run(directory, &chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
     let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
@@ -87,9 +90,9 @@ fn search(
     let mut is_of_receipt = false;
     while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
         let ChangeRow::Revision(at) = row else { continue };
-        // Detect times that say when the backup command received a change, instead of when the cluster wrote it. A write time
-        // from the cluster's log is a whole second, unless the command raised it to 1 ms after the file's start time. So any
-        // other time must be a time of receipt.
+        // Detect times that say when the backup command received a change, instead of when the cluster wrote
+        // it. A write time from the cluster's log is a whole second, unless the command raised it to 1 ms
+        // after the file's start time. So any other time must be a time of receipt.
         is_of_receipt |= !at.time_ms.is_multiple_of(SECOND_MS) && at.time_ms != file.from.time_ms + 1;
         if at.time_ms < time_ms {
             revision = at.revision;

@@ -23,7 +23,8 @@ pub enum Fault {
     Locked(String),
 }
 
-/// Why a period of time cannot be restored from the chains. If several reasons apply, the variant that is declared last is reported.
+/// Why a period of time cannot be restored from the chains. If several reasons apply, the variant that is
+/// declared last is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Why {
     #[error("no chain has the changes of that time")]
@@ -129,8 +130,8 @@ fn and_next(next: Option<Position>) -> String {
     next.map(|next| format!(", and the next one is {}", describe(first(next)))).unwrap_or_default()
 }
 
-/// Returns the earliest position that `--at` can restore from a backup chain whose full backup is at `base`. The result has the
-/// revision of `base`, and the first whole second after the time of `base`.
+/// Returns the earliest position that `--at` can restore from a backup chain whose full backup is at `base`.
+/// The result has the revision of `base`, and the first whole second after the time of `base`.
 pub fn first(base: Position) -> Position {
     Position { time_ms: (base.time_ms + 1).next_multiple_of(1000), ..base }
 }

@@ -33,7 +33,8 @@ impl ExportError {
     }
 }
 
-/// What is wrong with one entry of a file that is being imported. No message quotes the entry's value, because it may be a secret.
+/// What is wrong with one entry of a file that is being imported. No message quotes the entry's value,
+/// because it may be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum Mistake {
     #[error("expected a string in quotes, or an object with only `base64`")]

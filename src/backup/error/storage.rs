@@ -1,4 +1,5 @@
-//! Why a backup cannot be stored, fetched, encrypted or decrypted. No message contains a secret or a signed URL.
+//! Why a backup cannot be stored, fetched, encrypted or decrypted. No message contains a secret or a signed
+//! URL.
 
 use std::io;
 use std::path::PathBuf;
@@ -99,8 +100,8 @@ fn details(code: &str, message: &str) -> String {
 }
 
 impl Failure {
-    /// Whether the same request may succeed later. That includes an error with status 200, which a store sends if it fails after
-    /// it has begun its response.
+    /// Whether the same request may succeed later. That includes an error with status 200, which a store
+    /// sends if it fails after it has begun its response.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Network(_) | Self::CutShort | Self::NotVisible => true,
@@ -118,7 +119,8 @@ impl Failure {
         matches!(self, Self::Refused { status: 404, code, .. } if code != "NoSuchBucket")
     }
 
-    /// Whether the S3 store has no space, or the bucket is over its quota. Different stores report that with different error codes.
+    /// Whether the S3 store has no space, or the bucket is over its quota. Different stores report that with
+    /// different error codes.
     pub fn is_full(&self) -> bool {
         let Self::Refused { status, code, message } = self else { return false };
         *status == 507
@@ -130,8 +132,8 @@ impl Failure {
         matches!(self, Self::Refused { code, .. } if code == "InvalidObjectState")
     }
 
-    /// Whether the response seems to come from a reverse proxy that cannot reach the S3 store behind it. Such a response has
-    /// status 404 or 5xx, but lacks the S3 error code that the store itself would send.
+    /// Whether the response seems to come from a reverse proxy that cannot reach the S3 store behind it. Such
+    /// a response has status 404 or 5xx, but lacks the S3 error code that the store itself would send.
     pub fn is_without_store(&self) -> bool {
         matches!(self, Self::Refused { status: 404 | 500.., code, .. } if code.is_empty())
     }
@@ -183,8 +185,8 @@ impl StorageError {
         }
     }
 
-    /// Whether the error is that one file needs another decryption key, or was archived by the store. Other files may still be
-    /// readable.
+    /// Whether the error is that one file needs another decryption key, or was archived by the store. Other
+    /// files may still be readable.
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::NoIdentity { .. } | Self::WrongIdentity { .. })
             || self.failure().is_some_and(Failure::is_archived)

@@ -8,8 +8,8 @@ use super::{Parsed, parse, write};
 
 const READY: &str = "the rows of a file wait for nothing";
 
-/// Parses `input` as an export file, and returns whether it is valid. For a valid file, asserts that all keys have the file's
-/// prefix, and that exporting them again keeps the same content.
+/// Parses `input` as an export file, and returns whether it is valid. For a valid file, asserts that all keys
+/// have the file's prefix, and that exporting them again keeps the same content.
 pub fn export_file(input: &[u8]) -> bool {
     let Ok(Parsed { prefix, rows, .. }) = parse(input) else { return false };
     let export = write(&prefix, rows).now_or_never().expect(READY).expect("a small file can be exported");
@@ -28,7 +28,8 @@ fn content(file: &[u8]) -> (Bytes, Vec<KeyValue>) {
     (prefix, rows)
 }
 
-/// Returns the fuzzer's seed files, which have text and binary values, and are encoded in UTF-8 and in UTF-16.
+/// Returns the fuzzer's seed files, which have text and binary values, and are encoded in UTF-8 and in
+/// UTF-16.
 pub fn export_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let json = r#"{"prefix": "a/", "keys": [{"key": "a/text", "value": "one\n"}, {"key": "a/icon", "value": {"base64": "AP8="}}]}"#;
     let wide = [0xfeff].into_iter().chain(json.encode_utf16()).flat_map(u16::to_le_bytes);

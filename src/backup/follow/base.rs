@@ -1,7 +1,7 @@
 //! Starts a backup chain by taking its full backup.
 //!
-//! Later changes are stored in parallel with the upload of the full backup. Otherwise, the cluster might compact them before a
-//! long upload ends.
+//! Later changes are stored in parallel with the upload of the full backup. Otherwise, the cluster might
+//! compact them before a long upload ends.
 
 use aspen_client::BackupBody;
 use aspen_model::clock::SECOND_MS;
@@ -19,8 +19,8 @@ use crate::download::{download_after, report};
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
-/// Starts a new chain with a full backup, and returns the chain's writer once the chain can be restored. If this future is
-/// cancelled, the unfinished backup stays in `upload`, for [`discard`] to remove.
+/// Starts a new chain with a full backup, and returns the chain's writer once the chain can be restored. If
+/// this future is cancelled, the unfinished backup stays in `upload`, for [`discard`] to remove.
 pub(super) async fn start_chain(
     job: &Job<'_>,
     before: &Poll,
@@ -30,13 +30,14 @@ pub(super) async fn start_chain(
     job.throttle_full_backups().await;
     let mut body = client.backup_as(*format, None).await?;
     let (header, front) = read_header(&mut body).await?;
-    // Read the cluster's clock, to give the backup a time. The node chose the backup's revision before it sent the header, so
-    // every write in the backup happened before this reading.
+    // Read the cluster's clock, to give the backup a time. The node chose the backup's revision before it
+    // sent the header, so every write in the backup happened before this reading.
     let (poll, clock) = job.poll(header.revision).await?;
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let mut at = clock.position(header.revision, poll.reading);
-    // The backup's time must not be later than the write time of the next revision. If the poll was slow, that revision may have
-    // been written before the clock was read. In that case, move the backup's time back to when that revision was written.
+    // The backup's time must not be later than the write time of the next revision. If the poll was slow,
+    // that revision may have been written before the clock was read. In that case, move the backup's time
+    // back to when that revision was written.
     let next_ms = poll
         .time_ms(at.revision.next())
         .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());
@@ -52,8 +53,8 @@ pub(super) async fn start_chain(
             output.write(bytes).await
         };
         download_after(front, body, recipients, write).await?;
-        // Store the seal, the file that describes the full backup, before the backup gets its name. Another instance of the
-        // command can then join the chain as soon as the backup appears.
+        // Store the seal, the file that describes the full backup, before the backup gets its name. Another
+        // instance of the command can then join the chain as soon as the backup appears.
         job.store(id, draft::seal(id, sum, recipients)).await?;
         Ok(output.keep().await?)
     };
@@ -77,8 +78,8 @@ pub(super) async fn start_chain(
     Ok(writer)
 }
 
-/// Fails if backups go to a local disk whose free space is less than the size of the current chain's full backup. Another full
-/// backup would probably fill that disk, which would end the current chain too.
+/// Fails if backups go to a local disk whose free space is less than the size of the current chain's full
+/// backup. Another full backup would probably fill that disk, which would end the current chain too.
 pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), StorageError> {
     if let Destination::File(base) = job.base(current)
         && let (Ok(last), Ok(disk)) = (base.metadata(), rustix::fs::statvfs(&base))
@@ -96,8 +97,8 @@ pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), Storag
     Ok(())
 }
 
-/// Reads `body` until the backup's header is decoded. Returns the header and all bytes read so far. The header has the revision
-/// that goes into the chain's name.
+/// Reads `body` until the backup's header is decoded. Returns the header and all bytes read so far. The
+/// header has the revision that goes into the chain's name.
 async fn read_header(body: &mut BackupBody) -> Result<(BackupHeader, Bytes), Error> {
     let address = body.address().clone();
     let bad = |source| Error::BadTransfer { address: address.clone(), source };
@@ -113,7 +114,8 @@ async fn read_header(body: &mut BackupBody) -> Result<(BackupHeader, Bytes), Err
     Err(bad(decoder.finish().expect_err("a backup without a header is incomplete")))
 }
 
-/// Removes the data of the unfinished backup in `upload`, if there is one. Prints a note if the upload cannot be aborted.
+/// Removes the data of the unfinished backup in `upload`, if there is one. Prints a note if the upload cannot
+/// be aborted.
 pub(super) async fn discard(job: &Job<'_>, upload: &mut Option<Output>) {
     if let Some(output) = upload.take()
         && !output.discard().await

@@ -1,8 +1,9 @@
-//! Estimates the cluster's clock for the writer of a backup chain. The estimate is the last trusted reading of that clock, plus
-//! the time that has since passed on this machine's monotonic clock.
+//! Estimates the cluster's clock for the writer of a backup chain. The estimate is the last trusted reading
+//! of that clock, plus the time that has since passed on this machine's monotonic clock.
 //!
 //! # Invariants
-//! A reading that contradicts the earlier ones is trusted only once further readings have agreed with it for `DOUBT_MS`.
+//! A reading that contradicts the earlier ones is trusted only once further readings have agreed with it for
+//! `DOUBT_MS`.
 
 use std::time::Duration;
 
@@ -10,11 +11,13 @@ use aspen_model::Revision;
 use aspen_store::copies::backup::Position;
 use tokio::time::Instant;
 
-/// How far the clock readings from two members may differ. Each member's time is within a second of the cluster's median time.
+/// How far the clock readings from two members may differ. Each member's time is within a second of the
+/// cluster's median time.
 pub(super) const SKEW_MAX_MS: u64 = 2_500;
 
-/// A clock reading that contradicts the trusted reading is accepted only after further readings have agreed with it for this
-/// long. The delay is needed because a member that has just started can report its own, wrong time for some seconds.
+/// A clock reading that contradicts the trusted reading is accepted only after further readings have agreed
+/// with it for this long. The delay is needed because a member that has just started can report its own,
+/// wrong time for some seconds.
 const DOUBT_MS: u64 = 15_000;
 
 /// A member's clock time, which it read between the local instants `sent` and `received`.
@@ -26,7 +29,8 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Returns a lower bound on the time that the member's clock shows at the local `instant`, extrapolated from this reading.
+    /// Returns a lower bound on the time that the member's clock shows at the local `instant`, extrapolated
+    /// from this reading.
     fn min_ms_at(self, instant: Instant) -> u64 {
         continued(self.ms, self.received, instant)
     }
@@ -57,7 +61,8 @@ pub(super) enum Trend {
     Steady,
     Ahead,
     Behind,
-    /// The cluster's clock has jumped. Readings have confirmed the jump for `DOUBT_MS`, so this reading is now trusted.
+    /// The cluster's clock has jumped. Readings have confirmed the jump for `DOUBT_MS`, so this reading is
+    /// now trusted.
     Set,
 }
 
@@ -66,7 +71,8 @@ pub(super) struct Clock {
     trusted: Reading,
     /// The first of the recent readings that contradict `trusted` but agree with each other.
     doubted: Option<Reading>,
-    /// Whether the last clock reading agreed with the trusted reading, was ahead of it or behind it, or confirmed a clock jump.
+    /// Whether the last clock reading agreed with the trusted reading, was ahead of it or behind it, or
+    /// confirmed a clock jump.
     pub(super) trend: Trend,
 }
 
@@ -80,15 +86,15 @@ impl Clock {
         self.trusted.max_ms_at(instant)
     }
 
-    /// Whether the last reading of the cluster's clock is trusted. It is false while readings show a clock jump that is not
-    /// confirmed yet.
+    /// Whether the last reading of the cluster's clock is trusted. It is false while readings show a clock
+    /// jump that is not confirmed yet.
     pub(super) fn is_certain(self) -> bool {
         self.doubted.is_none()
     }
 
-    /// Pairs `revision` with a time at which it was the cluster's newest revision. `reading` must be the last clock reading,
-    /// taken together with `revision`. If that reading is trusted, its time is used. Otherwise, the time is estimated from the
-    /// last trusted reading.
+    /// Pairs `revision` with a time at which it was the cluster's newest revision. `reading` must be the last
+    /// clock reading, taken together with `revision`. If that reading is trusted, its time is used.
+    /// Otherwise, the time is estimated from the last trusted reading.
     pub(super) fn position(self, revision: Revision, reading: Reading) -> Position {
         Position { revision, time_ms: if self.is_certain() { reading.ms } else { self.ms_at(reading.sent) } }
     }

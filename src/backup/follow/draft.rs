@@ -18,21 +18,23 @@ pub(super) struct Draft {
     pub(super) from: Position,
     pub(super) to: Position,
     pub(super) kind: Kind,
-    /// The time of each revision that the file will hold. The entries correspond, in order, to the first revisions in the queue
-    /// of pending changes.
+    /// The time of each revision that the file will hold. The entries correspond, in order, to the first
+    /// revisions in the queue of pending changes.
     pub(super) times_ms: Vec<u64>,
     pub(super) users: Users,
     pub(super) witness: Option<Witness>,
     pub(super) catalog: Option<Catalog>,
-    /// Whether the time of the file's last revision is unknown. If so, that revision may have been written later than `to.time_ms`.
+    /// Whether the time of the file's last revision is unknown. If so, that revision may have been written
+    /// later than `to.time_ms`.
     pub(super) ends_in_hole: bool,
-    /// Whether the file reaches the revision that the cluster had when it was last polled, so that no further file is needed for now.
+    /// Whether the file reaches the revision that the cluster had when it was last polled, so that no further
+    /// file is needed for now.
     pub(super) is_complete: bool,
 }
 
 impl Draft {
-    /// Returns the draft of a provisional file from `from` to `to`. A provisional file saves changes without their exact times,
-    /// and without information about the cluster's users.
+    /// Returns the draft of a provisional file from `from` to `to`. A provisional file saves changes without
+    /// their exact times, and without information about the cluster's users.
     pub(super) fn between(chain: ChainId, from: Position, to: Position) -> Self {
         Self {
             chain,
@@ -48,15 +50,16 @@ impl Draft {
         }
     }
 
-    /// Whether the planned change file has something new to record. That is a new revision, changed leases or users, or the end
-    /// of a period in which write times are unknown. A file without any of those would only show that nothing has changed.
+    /// Whether the planned change file has something new to record. That is a new revision, changed leases or
+    /// users, or the end of a period in which write times are unknown. A file without any of those would only
+    /// show that nothing has changed.
     pub(super) fn has_content(&self) -> bool {
         let ends_hole = self.kind == Kind::Untimed && !self.ends_in_hole;
         self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))
     }
 
-    /// Encodes the change file, and encrypts it if there are `recipients`. Returns the description from which the file's name is
-    /// built, and the bytes to store.
+    /// Encodes the change file, and encrypts it if there are `recipients`. Returns the description from which
+    /// the file's name is built, and the bytes to store.
     pub(super) fn encode(
         &self,
         pending: &VecDeque<Pending>,
@@ -102,8 +105,8 @@ fn add(writer: &mut ChangeWriter<Vec<u8>>, event: &Event) -> io::Result<()> {
             mod_revision: kv.mod_revision.into(),
             version: kv.version.cast_unsigned(),
             lease: kv.lease.cast_unsigned(),
-            // The lease's time to live is not stored with the key. A restore takes it from the lists of leases that change files
-            // record.
+            // The lease's time to live is not stored with the key. A restore takes it from the lists of
+            // leases that change files record.
             lease_ttl_s: 0,
             value: &kv.value,
         }),

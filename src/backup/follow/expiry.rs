@@ -2,13 +2,13 @@
 //!
 //! # Invariants
 //!
-//! - Chains are ordered by revision, not by time, because a clock may have been corrected. A chain's time can save it from
-//!   deletion, but never causes its deletion.
-//! - Only entire chains are deleted. They must belong to the same cluster as the current chain, and be older than it. The
-//!   current chain's files are verified first.
+//! - Chains are ordered by revision, not by time, because a clock may have been corrected. A chain's time can
+//!   save it from deletion, but never causes its deletion.
+//! - Only entire chains are deleted. They must belong to the same cluster as the current chain, and be older
+//!   than it. The current chain's files are verified first.
 //! - A chain that cannot be restored to its end does not count toward `--keep`.
-//! - Several restores of the cluster can leave a series of short chains. These do not cause the deletion of the long chains, and
-//!   their number stays limited.
+//! - Several restores of the cluster can leave a series of short chains. These do not cause the deletion of
+//!   the long chains, and their number stays limited.
 //! - Nothing is deleted until all listings that the decision needs are complete.
 
 use std::cmp::Reverse;
@@ -24,25 +24,27 @@ use crate::chain::{self, Chain, Indexed};
 use crate::error::storage::StorageError;
 use crate::retention;
 
-/// If a chain's last file is this recent, another instance of the command may still be writing that chain. Even for an idle
-/// cluster, an instance writes a file each minute.
+/// If a chain's last file is this recent, another instance of the command may still be writing that chain.
+/// Even for an idle cluster, an instance writes a file each minute.
 const ACTIVE_MS: u64 = 5 * 60_000;
 
-/// Limits how many recent chains are spared from deletion, on top of the chains that `--keep` keeps. The limit is `--keep` plus
-/// this number. Recent chains are spared because each restore of the cluster starts a new chain early, so the kept chains alone
-/// would cover a shorter period.
+/// Limits how many recent chains are spared from deletion, on top of the chains that `--keep` keeps. The
+/// limit is `--keep` plus this number. Recent chains are spared because each restore of the cluster starts a
+/// new chain early, so the kept chains alone would cover a shorter period.
 const SPARED_EXTRA_COUNT: usize = 2;
 
-/// The kept chains take turns to be listed again, in case they have lost files. This many of their names are listed for
-/// each second of `--full-every`, which is about 100 MB a day on S3, or a week of a busy cluster's chains.
+/// The kept chains take turns to be listed again, in case they have lost files. This many of their names are
+/// listed for each second of `--full-every`, which is about 100 MB a day on S3, or a week of a busy cluster's
+/// chains.
 const RELISTED_NAMES_PER_S: usize = 3;
 
-/// However short `--full-every` is, this many names of kept chains are listed again. They fill one page on S3.
+/// However short `--full-every` is, this many names of kept chains are listed again. They fill one page on
+/// S3.
 const RELISTED_NAMES_MIN_COUNT: usize = 1_000;
 
-/// Deletes old chains as `--keep` requires. The chain `current` counts as one of the kept chains, and `end` is the position up
-/// to which it has been written. More than `--keep` chains may remain, for example because some are recent or still being
-/// written.
+/// Deletes old chains as `--keep` requires. The chain `current` counts as one of the kept chains, and `end`
+/// is the position up to which it has been written. More than `--keep` chains may remain, for example because
+/// some are recent or still being written.
 pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Result<(), StorageError> {
     let Settings { keep, full_every, ref recipients, ref directory, .. } = job.settings;
     let Some(keep) = keep else { return Ok(()) };
@@ -62,8 +64,8 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
         true => job.is_sound(&kept),
         false => job.intact.borrow().contains_key(&chain.id),
     };
-    // Do not spare recent chains from deletion until this command has stored a file, because the store may be full. Until then,
-    // `--keep` alone decides what is deleted.
+    // Do not spare recent chains from deletion until this command has stored a file, because the store may be
+    // full. Until then, `--keep` alone decides what is deleted.
     let full_every = if job.has_stored.get() { full_every } else { Duration::ZERO };
     let rule = Rule { keep, full_every, recipients: recipients.digest(), is_sound: &is_sound };
     let expired: BTreeSet<_> = expired(&rule, &chains, current, end).iter().map(|chain| chain.id).collect();
@@ -87,8 +89,8 @@ fn forget_oldest(intact: &mut BTreeMap<ChainId, (Instant, usize)>, full_every: D
     }
 }
 
-/// Returns the outlines of these chains, and records in `job.intact` which are intact. A chain that is already recorded
-/// there is not listed, and is returned without files.
+/// Returns the outlines of these chains, and records in `job.intact` which are intact. A chain that is
+/// already recorded there is not listed, and is returned without files.
 async fn outlines(job: &Job<'_>, chains: &[Indexed]) -> Result<Vec<Chain>, StorageError> {
     let directory = &job.settings.directory;
     let (known, unknown): (Vec<Indexed>, Vec<Indexed>) =
@@ -112,8 +114,8 @@ async fn delete(job: &Job<'_>, chains: &[Indexed]) -> Result<(), StorageError> {
     for batch in chain::batches(directory, chains) {
         for chain in chain::list(directory, &batch).await? {
             job.intact.borrow_mut().remove(&chain.id);
-            // Go on after an error, so that one chain that cannot be deleted, for example a locked one, does not prevent the
-            // deletion of the others.
+            // Go on after an error, so that one chain that cannot be deleted, for example a locked one, does
+            // not prevent the deletion of the others.
             match retention::delete(directory, chain.names()).await {
                 Ok(()) => {
                     job.broken.borrow_mut().remove(&chain.id);
@@ -140,8 +142,8 @@ pub(super) fn expired<'c>(
     end: Position,
 ) -> Vec<&'c Chain> {
     let Rule { keep, full_every, recipients, is_sound } = *rule;
-    // Delete nothing unless the listing shows the current chain intact up to `end`. Files after `end` are not required, because
-    // the chain grows while the directory is listed, so the listing may lack them.
+    // Delete nothing unless the listing shows the current chain intact up to `end`. Files after `end` are not
+    // required, because the chain grows while the directory is listed, so the listing may lack them.
     if !chains.iter().any(|chain| chain.id == current && is_sound(chain) && chain.end() >= end) {
         return Vec::new();
     }
@@ -149,8 +151,9 @@ pub(super) fn expired<'c>(
     let complete = chains.iter().rev().filter(is_older).filter(|chain| is_sound(chain));
     let mut kept = std::iter::once(current).chain(complete.map(|chain| chain.id));
     let Some(oldest_kept) = kept.nth(keep as usize - 1) else { return Vec::new() };
-    // Keep an old chain if another instance of the command is still writing it and cannot switch to the current chain. That is
-    // so while the instance is uploading the old chain's full backup, or if it uses other encryption keys.
+    // Keep an old chain if another instance of the command is still writing it and cannot switch to the
+    // current chain. That is so while the instance is uploading the old chain's full backup, or if it uses
+    // other encryption keys.
     let is_in_use = |chain: &Chain| {
         chain.changes.iter().max_by_key(|file| file.to).is_some_and(|last| {
             let is_apart = chain.base.is_none() || !chain.has_recipients(recipients);
@@ -168,8 +171,8 @@ pub(super) fn expired<'c>(
     expired
 }
 
-/// Deletes the change files of a chain whose full backup has failed. Errors are ignored, because `--keep` deletes any leftover
-/// files later.
+/// Deletes the change files of a chain whose full backup has failed. Errors are ignored, because `--keep`
+/// deletes any leftover files later.
 pub(super) async fn remove_failed(job: &Job<'_>, id: ChainId) {
     if let Ok(chain) = chain::list_one(&job.settings.directory, id).await
         && chain.base.is_none()

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - The buffer holds only complete revisions, in order. It exceeds `PENDING_MAX_BYTES` by at most one revision.
+//! - The buffer holds only complete revisions, in order. It exceeds `PENDING_MAX_BYTES` by at most one
+//!   revision.
 //! - Every wait can be cancelled without losing a change.
 
 use std::collections::VecDeque;
@@ -13,17 +14,18 @@ use aspen_client::{Changes, ClientError, KvClient, Watch};
 use aspen_model::{Event, KeyRange, Revision};
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum size of the buffered changes that are not stored yet. At this size, a change file is written early. Until that file
-/// is stored, no more changes are read from the watch, and new changes wait in the cluster's history.
+/// Maximum size of the buffered changes that are not stored yet. At this size, a change file is written
+/// early. Until that file is stored, no more changes are read from the watch, and new changes wait in the
+/// cluster's history.
 const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// The initial stall timeout: how long to wait for the watch to deliver changes that the cluster is known to have. If nothing
-/// arrives, the member that serves the watch is probably cut off from the cluster. The watch is then reopened on the member that
-/// last answered a request.
+/// The initial stall timeout: how long to wait for the watch to deliver changes that the cluster is known to
+/// have. If nothing arrives, the member that serves the watch is probably cut off from the cluster. The watch
+/// is then reopened on the member that last answered a request.
 const STALL_MIN_MS: u64 = 1_000;
 
-/// The longest stall timeout. The timeout doubles each time that the watch delivers nothing, because one revision can delete a
-/// million keys, and then takes long to arrive.
+/// The longest stall timeout. The timeout doubles each time that the watch delivers nothing, because one
+/// revision can delete a million keys, and then takes long to arrive.
 const STALL_MAX_MS: u64 = 512_000;
 
 pub(super) struct Pending {
@@ -59,13 +61,14 @@ impl Feed {
         self.failure.is_none() && self.bytes < PENDING_MAX_BYTES
     }
 
-    /// Receives changes until the deadline. Returns earlier if the buffer of pending changes is full, or the watch has failed.
+    /// Receives changes until the deadline. Returns earlier if the buffer of pending changes is full, or the
+    /// watch has failed.
     pub(super) async fn gather(&mut self, deadline: Instant) {
         self.receive(Revision(u64::MAX), deadline).await;
     }
 
-    /// Runs `work`, and keeps receiving changes meanwhile. The time at which a change is received then stays close to the time
-    /// at which it was written.
+    /// Runs `work`, and keeps receiving changes meanwhile. The time at which a change is received then stays
+    /// close to the time at which it was written.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         tokio::select! {
@@ -74,9 +77,9 @@ impl Feed {
         }
     }
 
-    /// Receives changes up to `revision`, which the cluster is known to have. Returns earlier if the stall timeout expires, the
-    /// buffer is full, or the watch fails. If the watch has delivered nothing by the timeout, it is closed so that it will be
-    /// reopened, and the timeout doubles.
+    /// Receives changes up to `revision`, which the cluster is known to have. Returns earlier if the stall
+    /// timeout expires, the buffer is full, or the watch fails. If the watch has delivered nothing by the
+    /// timeout, it is closed so that it will be reopened, and the timeout doubles.
     pub(super) async fn reach(&mut self, revision: Revision) {
         let before = self.seen;
         self.receive(revision, Instant::now() + Duration::from_millis(self.stall_ms)).await;

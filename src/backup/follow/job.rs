@@ -1,5 +1,6 @@
-//! The settings and state of one run of `aspen backup --follow`, shared by all backup chains that it writes. It writes two
-//! chains at once, the old and the new one, while the new chain's full backup is being uploaded.
+//! The settings and state of one run of `aspen backup --follow`, shared by all backup chains that it writes.
+//! It writes two chains at once, the old and the new one, while the new chain's full backup is being
+//! uploaded.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,12 +24,13 @@ use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::error::storage::{Cause, StorageError};
 
-/// Limits of the pause that is enforced between the starts of two full backups. While full backups are needed in quick
-/// succession, the pause doubles each time, up to the maximum.
+/// Limits of the pause that is enforced between the starts of two full backups. While full backups are needed
+/// in quick succession, the pause doubles each time, up to the maximum.
 const FULL_PAUSE_MIN: Duration = Duration::from_millis(500);
 const FULL_PAUSE_MAX: Duration = Duration::from_secs(120);
 
-/// The most new files that wait for the scrub, which is about an hour of them. Older ones are left to its next pass.
+/// The most new files that wait for the scrub, which is about an hour of them. Older ones are left to its
+/// next pass.
 const UNVERIFIED_MAX_COUNT: usize = 1_024;
 
 /// The arguments of the command.
@@ -72,13 +74,14 @@ impl<E: Into<Error>> From<E> for Halt {
 
 pub(super) struct Job<'j> {
     pub(super) settings: Settings<'j>,
-    /// Whether the operator has asked for a new chain, with `--new-chain` or SIGUSR1. It is cleared once that chain's full
-    /// backup is stored.
+    /// Whether the operator has asked for a new chain, with `--new-chain` or SIGUSR1. It is cleared once that
+    /// chain's full backup is stored.
     pub(super) wants_new_chain: Cell<bool>,
-    /// The chains in which the scrub (the background check of stored files) has found a corrupt or unreadable file. They are
-    /// remembered here because a directory listing does not show such a fault.
+    /// The chains in which the scrub (the background check of stored files) has found a corrupt or unreadable
+    /// file. They are remembered here because a directory listing does not show such a fault.
     pub(super) broken: RefCell<BTreeSet<ChainId>>,
-    /// The kept chains that a listing has shown to be intact, each with the time of that listing and its number of files.
+    /// The kept chains that a listing has shown to be intact, each with the time of that listing and its
+    /// number of files.
     pub(super) intact: RefCell<BTreeMap<ChainId, (Instant, usize)>>,
     /// The files that this command has stored, and that the scrub has not yet read, the oldest first.
     pub(super) unverified: RefCell<VecDeque<(ChainId, ChangeFile)>>,
@@ -104,8 +107,8 @@ impl<'j> Job<'j> {
         }
     }
 
-    /// Polls the cluster. Also returns an estimate of the cluster's clock that is based on all polls so far, so that a new chain
-    /// does not depend on a single clock reading.
+    /// Polls the cluster. Also returns an estimate of the cluster's clock that is based on all polls so far,
+    /// so that a new chain does not depend on a single clock reading.
     pub(super) async fn poll(&self, from: Revision) -> Result<(Poll, Clock), ClientError> {
         let poll = Box::pin(self.poller.take(self.settings.client, from)).await?;
         let mut clock = self.clock.get().unwrap_or(Clock::new(poll.reading));
@@ -120,8 +123,8 @@ impl<'j> Job<'j> {
         Ok((poll, clock))
     }
 
-    /// Waits until the next full backup may begin. Each full backup puts load on a member. Without this pause, a store that
-    /// breaks every chain would cause one full backup after another.
+    /// Waits until the next full backup may begin. Each full backup puts load on a member. Without this
+    /// pause, a store that breaks every chain would cause one full backup after another.
     pub(super) async fn throttle_full_backups(&self) {
         let (began, pause) = self.last_full.get();
         sleep_until(began + pause.min(self.settings.full_every)).await;
@@ -150,9 +153,10 @@ impl<'j> Job<'j> {
         Ok(file)
     }
 
-    /// Whether the command retries after this error, instead of exiting. It exits if the backup storage refuses the credentials:
-    /// they are read only once, so a retry cannot help. Once a file has been stored, the command's arguments are known to be
-    /// right, so other storage failures are retried as temporary outages.
+    /// Whether the command retries after this error, instead of exiting. It exits if the backup storage
+    /// refuses the credentials: they are read only once, so a retry cannot help. Once a file has been stored,
+    /// the command's arguments are known to be right, so other storage failures are retried as temporary
+    /// outages.
     pub(super) fn outlasts(&self, error: &Error) -> bool {
         match error {
             Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),
@@ -168,7 +172,8 @@ impl<'j> Job<'j> {
         }
     }
 
-    /// Whether a chain has no known fault: its listing shows it to be intact, and no corrupt or unreadable file was found in it.
+    /// Whether a chain has no known fault: its listing shows it to be intact, and no corrupt or unreadable
+    /// file was found in it.
     pub(super) fn is_sound(&self, chain: &Chain) -> bool {
         chain.is_intact() && !self.broken.borrow().contains(&chain.id)
     }

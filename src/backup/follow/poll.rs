@@ -13,38 +13,39 @@ use tokio::time::Instant;
 
 use super::clock::Reading;
 
-/// A catalog (all leases, users, roles and clients), and its checksum. The next poll sends the checksum, so that the cluster
-/// need not send an unchanged catalog again.
+/// A catalog (all leases, users, roles and clients), and its checksum. The next poll sends the checksum, so
+/// that the cluster need not send an unchanged catalog again.
 pub(super) type Catalog = (u32, Rc<BackupCatalog>);
 
-/// The results of one poll of the cluster. The fields are fetched in order, by linearizable reads. So `revision` includes every
-/// write that was acknowledged before the clock time in `reading`.
+/// The results of one poll of the cluster. The fields are fetched in order, by linearizable reads. So
+/// `revision` includes every write that was acknowledged before the clock time in `reading`.
 pub(super) struct Poll {
     pub(super) reading: Reading,
     pub(super) revision: Revision,
     /// When each revision was written. It is `None` below cluster version 4, where the log records no times.
     pub(super) times: Option<RevisionTimesForm>,
-    /// The cluster's leases, users, roles and clients. It is `None` if the poll was answered by a node of release 0.1.2, which
-    /// does not serve them.
+    /// The cluster's leases, users, roles and clients. It is `None` if the poll was answered by a node of
+    /// release 0.1.2, which does not serve them.
     pub(super) catalog: Option<Catalog>,
-    /// A counter of the changes to users, roles and clients. Comparing two counts also reveals a change that was later reverted,
-    /// which comparing two catalogs would miss. If the node refuses to give the count, this is a checksum of the users, roles
-    /// and clients instead.
+    /// A counter of the changes to users, roles and clients. Comparing two counts also reveals a change that
+    /// was later reverted, which comparing two catalogs would miss. If the node refuses to give the count,
+    /// this is a checksum of the users, roles and clients instead.
     pub(super) users: u64,
 }
 
 impl Poll {
-    /// Returns when `revision` was written. Returns `None` if the poll has no time for it, for example because it is compacted
-    /// or was written below cluster version 4.
+    /// Returns when `revision` was written. Returns `None` if the poll has no time for it, for example
+    /// because it is compacted or was written below cluster version 4.
     pub(super) fn time_ms(&self, revision: Revision) -> Option<u64> {
         self.times.as_ref()?.time_ms(revision)
     }
 
-    /// Returns the highest revision that can be stored in the backup chain using this poll's results. Normally, that is the
-    /// cluster's current revision. If the node truncated its list of revision times, it is the last revision in that list.
+    /// Returns the highest revision that can be stored in the backup chain using this poll's results.
+    /// Normally, that is the cluster's current revision. If the node truncated its list of revision times, it
+    /// is the last revision in that list.
     ///
-    /// A truncated list with only one entry (a range of revisions) is not used as a limit. That range may be stored already, and
-    /// the chain could then never advance.
+    /// A truncated list with only one entry (a range of revisions) is not used as a limit. That range may be
+    /// stored already, and the chain could then never advance.
     pub(super) fn reach(&self) -> Revision {
         let cut = self
             .times
@@ -79,9 +80,9 @@ impl Poller {
         }
         let catalog = self.catalog(client).await?;
         let users = match client.auth_revision().await {
-            // A node of release 0.1.3 gives the count of user changes only to root. So use a checksum of the users, roles and
-            // clients in place of the count. The refusal may also mean that the caller is not allowed to back up the cluster at
-            // all, but the watch reports that case.
+            // A node of release 0.1.3 gives the count of user changes only to root. So use a checksum of the
+            // users, roles and clients in place of the count. The refusal may also mean that the caller is
+            // not allowed to back up the cluster at all, but the watch reports that case.
             Err(ClientError::NotUnderstood { status: 400 | 401 | 403, .. }) => {
                 let mut users =
                     catalog.as_ref().map(|(_, all)| BackupCatalog::clone(all)).unwrap_or_default();
@@ -104,7 +105,8 @@ impl Poller {
     }
 }
 
-/// Maps an `unknown_path` error to `Ok(None)`. That error means that the node's release does not have the requested endpoint.
+/// Maps an `unknown_path` error to `Ok(None)`. That error means that the node's release does not have the
+/// requested endpoint.
 fn if_served<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if error.code() == "unknown_path" => Ok(None),

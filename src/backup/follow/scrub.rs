@@ -1,5 +1,6 @@
-//! The scrub checks, in the background, that the backup chain being written can still be restored. It checks the full backup
-//! and each new file within seconds. It also lists and reads all files again and again, at a low rate.
+//! The scrub checks, in the background, that the backup chain being written can still be restored. It checks
+//! the full backup and each new file within seconds. It also lists and reads all files again and again, at a
+//! low rate.
 //!
 //! # Invariants
 //!
@@ -23,19 +24,22 @@ use crate::chain::{self, Chain, ChangeFile};
 use crate::destination::Destination;
 use crate::error::storage::{Failure, StorageError};
 
-/// Pause between two checks of the full backup and of the new files. It is also the shortest pause between two listings.
+/// Pause between two checks of the full backup and of the new files. It is also the shortest pause between
+/// two listings.
 const CHECK_PAUSE: Duration = Duration::from_secs(10);
 
-/// The pause after a routine listing, for each file of the chain. That makes 432,000 names a day, or about 170 MB on S3.
+/// The pause after a routine listing, for each file of the chain. That makes 432,000 names a day, or about
+/// 170 MB on S3.
 const LIST_PAUSE_PER_FILE: Duration = Duration::from_millis(200);
 
-/// A listing of a local directory reads the names of all other chains too, and a failed listing has an unknown length.
-/// So the pause after either is at least this many times as long as the listing took, up to the limit below.
+/// A listing of a local directory reads the names of all other chains too, and a failed listing has an
+/// unknown length. So the pause after either is at least this many times as long as the listing took, up to
+/// the limit below.
 const SLOW_LIST_PAUSE_FACTOR: u32 = 100;
 const SLOW_LIST_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Pause before a second listing, which must confirm a fault that the first listing has shown. Some stores list a new object
-/// only after a delay.
+/// Pause before a second listing, which must confirm a fault that the first listing has shown. Some stores
+/// list a new object only after a delay.
 const CONFIRM_PAUSE_MS: u64 = 3_000;
 
 /// Maximum rate at which the scrub (the background check of a backup chain) reads the stored files.
@@ -44,8 +48,8 @@ const READ_BYTES_PER_S: f64 = 4.0 * 1024.0 * 1024.0;
 /// Pause after reading each file of the chain.
 const FILE_PAUSE_MS: u64 = 100;
 
-/// After a pass that reads all of the chain's files, the scrub waits this many times as long as the pass took, within the limits
-/// below. The pause is long because downloads can cost money.
+/// After a pass that reads all of the chain's files, the scrub waits this many times as long as the pass
+/// took, within the limits below. The pause is long because downloads can cost money.
 const PASS_PAUSE_FACTOR: u32 = 50;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(15);
 const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
@@ -53,8 +57,8 @@ const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// Why a backup chain is broken, and the last position, if any, to which it can still be restored.
 pub(super) type Break = (End, Option<Position>);
 
-/// Checks the stored files of chain `id` until it finds a fault, and returns that fault. `end` is the position up to which the
-/// writer has stored all files.
+/// Checks the stored files of chain `id` until it finds a fault, and returns that fault. `end` is the
+/// position up to which the writer has stored all files.
 pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
     let scrub = Scrub { job, id, listed: RefCell::new(None), is_file_missing: Cell::new(false) };
     tokio::select! {
@@ -69,7 +73,8 @@ struct Scrub<'s> {
     id: ChainId,
     /// The last listing in which the chain was intact.
     listed: RefCell<Option<Rc<Chain>>>,
-    /// Whether a file seems to be missing, so that the next listing must not wait. Only listings prove such a fault.
+    /// Whether a file seems to be missing, so that the next listing must not wait. Only listings prove such a
+    /// fault.
     is_file_missing: Cell<bool>,
 }
 
@@ -172,13 +177,14 @@ impl Scrub<'_> {
     }
 }
 
-/// Whether the store has archived the chain's full backup, so that it cannot be read. Only this file is checked, because it is
-/// the oldest, and so a lifecycle rule archives it first.
+/// Whether the store has archived the chain's full backup, so that it cannot be read. Only this file is
+/// checked, because it is the oldest, and so a lifecycle rule archives it first.
 pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
     job.base(id).exists().await.is_err_and(|error| error.failure().is_some_and(Failure::is_archived))
 }
 
-/// Whether all files of a chain can be read and match their checksums. It reads them without the scrub's rate limit.
+/// Whether all files of a chain can be read and match their checksums. It reads them without the scrub's rate
+/// limit.
 pub(super) async fn is_readable(job: &Job<'_>, chain: &Chain) -> Result<bool, StorageError> {
     for file in &chain.changes {
         if Box::pin(verify(job, chain, file, f64::INFINITY)).await?.is_some() {
@@ -188,9 +194,9 @@ pub(super) async fn is_readable(job: &Job<'_>, chain: &Chain) -> Result<bool, St
     Ok(!is_archived(job, chain.id).await)
 }
 
-/// Reads a change file, and compares it with the size and checksum in its name. If `file` is the chain's seal, the full backup
-/// is read instead, because the seal's name describes that backup. If the file is corrupt or archived, records the chain as
-/// broken and returns the fault.
+/// Reads a change file, and compares it with the size and checksum in its name. If `file` is the chain's
+/// seal, the full backup is read instead, because the seal's name describes that backup. If the file is
+/// corrupt or archived, records the chain as broken and returns the fault.
 async fn verify(
     job: &Job<'_>,
     chain: &Chain,
@@ -214,9 +220,9 @@ async fn verify(
         (Ok(()), _) if file.mark.allows(sum) => return Ok(None),
         (Ok(()), _) => End::Corrupt(name),
         (Err(error), _) if error.failure().is_some_and(Failure::is_archived) => End::Archived,
-        // A store or file system with its own checksums reports a corrupt file as an internal error. To tell that from a general
-        // outage, read another file of the chain, the seal. If that works and this file then fails again, count this file as
-        // corrupt.
+        // A store or file system with its own checksums reports a corrupt file as an internal error. To tell
+        // that from a general outage, read another file of the chain, the seal. If that works and this file
+        // then fails again, count this file as corrupt.
         (Err(error), Some(seal)) if is_internal(&error) => {
             seal.read(async |_: &[u8]| {}).await?;
             if !stored.read(async |_: &[u8]| {}).await.is_err_and(|error| is_internal(&error)) {
@@ -227,9 +233,9 @@ async fn verify(
         (Err(error), _) => return Err(error),
     };
     job.broken.borrow_mut().insert(chain.id);
-    // Mark the chain as broken by deleting its seal, the file that records the full backup's checksum. No restore needs that
-    // file. Other instances and later runs of the command see that it is missing, and so learn of the fault. Unlike writing a
-    // marker file, this works even if the store is full.
+    // Mark the chain as broken by deleting its seal, the file that records the full backup's checksum. No
+    // restore needs that file. Other instances and later runs of the command see that it is missing, and so
+    // learn of the fault. Unlike writing a marker file, this works even if the store is full.
     if let Some(seal) = seal {
         seal.delete().await.ok();
     }

@@ -1,7 +1,7 @@
 //! Writes one backup chain in rounds. [`Tail`] decides what each file contains.
 //!
-//! A round gathers changes from a watch, polls the cluster for its current revision, receives the remaining changes up to that
-//! revision, and stores them. A round may fail or be cancelled at any point.
+//! A round gathers changes from a watch, polls the cluster for its current revision, receives the remaining
+//! changes up to that revision, and stores them. A round may fail or be cancelled at any point.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -20,17 +20,18 @@ use super::tail::{End, Tail};
 use crate::chain::mark::Kind;
 use crate::chain::{self, ChangeFile};
 
-/// Time between two polls of the cluster. The goal is to store each change within ten seconds, and this interval leaves most of
-/// that time for a failover and an upload.
+/// Time between two polls of the cluster. The goal is to store each change within ten seconds, and this
+/// interval leaves most of that time for a failover and an upload.
 const ROUND_MS: u64 = 3_000;
 
-/// If a poll gets no reply for this long, the writer saves the changes received so far in a provisional file, which lacks their
-/// exact times. It does not wait longer, because the cluster may never answer again.
+/// If a poll gets no reply for this long, the writer saves the changes received so far in a provisional file,
+/// which lacks their exact times. It does not wait longer, because the cluster may never answer again.
 const POLL_WAIT_MS: u64 = 4_000;
 
-/// For this long after a successful poll, the writer may store changes from the watch even if the cluster does not answer the
-/// next poll. This applies only if all changes up to the successful poll are stored. After this time, storing needs a new poll,
-/// because the watch may have reconnected to a cluster that was rolled back.
+/// For this long after a successful poll, the writer may store changes from the watch even if the cluster
+/// does not answer the next poll. This applies only if all changes up to the successful poll are stored.
+/// After this time, storing needs a new poll, because the watch may have reconnected to a cluster that was
+/// rolled back.
 const FRESH_MS: u64 = 10_000;
 
 const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
@@ -38,11 +39,12 @@ const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
 /// If the chain has not been up to date for this long, the writer looks for later chains before it continues.
 const BEHIND_MAX_MS: u64 = 10_000;
 
-/// If the cluster has no changes for this long, the writer stores a file without changes. That file proves that nothing changed
-/// during its period.
+/// If the cluster has no changes for this long, the writer stores a file without changes. That file proves
+/// that nothing changed during its period.
 const IDLE_MAX_MS: u64 = 60_000;
 
-/// Pause before the writer polls again, after an error or after a poll has found that the cluster's users changed.
+/// Pause before the writer polls again, after an error or after a poll has found that the cluster's users
+/// changed.
 const RETRY_PAUSE_MS: u64 = 500;
 
 /// Timeout for storing the last changes when a chain is closed.
@@ -50,25 +52,27 @@ const CLOSE_TIMEOUT_MS: u64 = 5_000;
 
 pub(super) struct Writer {
     pub(super) tail: Tail,
-    /// The position up to which the chain is stored, as a shared copy of `tail.end`. The scrub (the background check of stored
-    /// files) reads it while this writer runs.
+    /// The position up to which the chain is stored, as a shared copy of `tail.end`. The scrub (the
+    /// background check of stored files) reads it while this writer runs.
     pub(super) end: Rc<Cell<Position>>,
     /// Whether the chain's full backup is stored. It is false while that backup is being uploaded.
     pub(super) has_base: bool,
-    /// Whether a new chain must be started at once. This chain is then written only until the new one can be restored.
+    /// Whether a new chain must be started at once. This chain is then written only until the new one can be
+    /// restored.
     pub(super) is_to_be_replaced: bool,
     feed: Feed,
-    /// Until this instant, changes from the watch may be stored even if the cluster does not answer a poll. See `FRESH_MS`.
+    /// Until this instant, changes from the watch may be stored even if the cluster does not answer a poll.
+    /// See `FRESH_MS`.
     fresh_until: Instant,
     /// When the next poll is due.
     due: Instant,
     /// When the next change file is due. From then on, a file is written even if nothing has changed.
     file_due: Instant,
-    /// The last instant at which the chain was known to have all of the cluster's changes. It is cleared when it is reported to
-    /// the cluster.
+    /// The last instant at which the chain was known to have all of the cluster's changes. It is cleared when
+    /// it is reported to the cluster.
     complete_at: Option<Instant>,
-    /// When the chain was last up to date, or was found not to be overtaken. It is a time of the wall clock, because an
-    /// `Instant` stands still while the machine is suspended.
+    /// When the chain was last up to date, or was found not to be overtaken. It is a time of the wall clock,
+    /// because an `Instant` stands still while the machine is suspended.
     current_at_ms: u64,
     last_kind: Kind,
 }
@@ -98,8 +102,8 @@ impl Writer {
         }
     }
 
-    /// Tries for up to `CLOSE_TIMEOUT_MS` to store all changes up to now, and then announces that the chain is closed. Warns if
-    /// some changes may be missing.
+    /// Tries for up to `CLOSE_TIMEOUT_MS` to store all changes up to now, and then announces that the chain
+    /// is closed. Warns if some changes may be missing.
     pub(super) async fn close(&mut self, job: &Job<'_>) {
         self.complete_at = None;
         let catch_up = async {
@@ -118,20 +122,21 @@ impl Writer {
         job.announce("closed", self.tail.id, self.tail.end);
     }
 
-    /// Polls the cluster and stores its changes now, without waiting until the next poll is due. Writes a file even if nothing
-    /// has changed.
+    /// Polls the cluster and stores its changes now, without waiting until the next poll is due. Writes a
+    /// file even if nothing has changed.
     pub(super) async fn advance_now(&mut self, job: &Job<'_>) -> Result<(), Halt> {
         (self.due, self.file_due) = (Instant::now(), Instant::now());
         self.advance(job).await
     }
 
-    /// Runs one round: polls the cluster, and stores its changes. Retries without limit while the cluster or the store is unavailable.
+    /// Runs one round: polls the cluster, and stores its changes. Retries without limit while the cluster or
+    /// the store is unavailable.
     async fn advance(&mut self, job: &Job<'_>) -> Result<(), Halt> {
         let mut reported = None;
         loop {
             match Box::pin(self.round(job)).await {
-                // Retry temporary errors. But if the backup storage is full, return the error, because the caller may be able to
-                // free some space.
+                // Retry temporary errors. But if the backup storage is full, return the error, because the
+                // caller may be able to free some space.
                 Err(Halt::Failed(error)) if job.outlasts(&error) && !error.is_full() => {
                     let code = Some(error.body().code);
                     if reported != code {
@@ -163,8 +168,8 @@ impl Writer {
         self.end_if_overtaken(job).await?;
         self.feed.reach(poll.reach()).await;
         if self.feed.failure.is_some() {
-            // The watch may have ended because the cluster was restored from a backup. The polled leases and users would then be
-            // those of the restored cluster, so they must not be stored.
+            // The watch may have ended because the cluster was restored from a backup. The polled leases and
+            // users would then be those of the restored cluster, so they must not be stored.
             poll.catalog = None;
         }
         if self.append(job, &poll).await? {
@@ -182,8 +187,8 @@ impl Writer {
         }
     }
 
-    /// Ends the chain if other instances of the command have started several chains while this one was behind. The newest
-    /// changes must then go into a recent chain, where a restore looks for them.
+    /// Ends the chain if other instances of the command have started several chains while this one was
+    /// behind. The newest changes must then go into a recent chain, where a restore looks for them.
     async fn end_if_overtaken(&mut self, job: &Job<'_>) -> Result<(), Halt> {
         if now_ms().abs_diff(self.current_at_ms) <= BEHIND_MAX_MS {
             return Ok(());
@@ -196,15 +201,16 @@ impl Writer {
         Ok(())
     }
 
-    /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster. If the poll fails
-    /// or is slow, the changes received so far may be stored in a provisional file.
+    /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster.
+    /// If the poll fails or is slow, the changes received so far may be stored in a provisional file.
     async fn poll(&mut self, job: &Job<'_>) -> Result<Poll, Halt> {
         let complete_at = self.complete_at.take();
         let from = self.tail.first_to_poll();
         let mut asking = pin!(async {
             if let Some(complete_at) = complete_at {
-                // Ignore an error from the report. If the problem persists, the poll below fails with it too. The report has a
-                // short timeout, so it also makes the client switch away from a member that hangs.
+                // Ignore an error from the report. If the problem persists, the poll below fails with it too.
+                // The report has a short timeout, so it also makes the client switch away from a member that
+                // hangs.
                 job.settings.client.report_backup_chain(complete_at.elapsed()).await.ok();
             }
             job.poll(from).await
@@ -227,7 +233,8 @@ impl Writer {
         Ok(poll)
     }
 
-    /// Stores the changes that the watch has delivered. Returns whether the chain now reaches the poll's revision.
+    /// Stores the changes that the watch has delivered. Returns whether the chain now reaches the poll's
+    /// revision.
     async fn append(&mut self, job: &Job<'_>, poll: &Poll) -> Result<bool, Halt> {
         let is_due = Instant::now() >= self.file_due;
         loop {

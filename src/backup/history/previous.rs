@@ -1,7 +1,7 @@
 //! Finds the value that each change has replaced, for `aspen history --diff`.
 //!
-//! The changes are sorted by key, joined with an earlier state of the keys, and sorted back. A long history therefore
-//! needs neither a read for each change nor memory for each key.
+//! The changes are sorted by key, joined with an earlier state of the keys, and sorted back. A long history
+//! therefore needs neither a read for each change nor memory for each key.
 
 use aspen_model::{KeyValue, Revision};
 use bytes::Bytes;
@@ -58,8 +58,8 @@ impl PreviousValues {
 
     /// Passes the changes to `visit` in the order in which they were added.
     ///
-    /// `start` has the keys at a revision after which no change is missing. Only the changes after that revision get a
-    /// previous value. If `start` is `None`, the changes begin with an empty store.
+    /// `start` has the keys at a revision after which no change is missing. Only the changes after that
+    /// revision get a previous value. If `start` is `None`, the changes begin with an empty store.
     pub async fn list<E: From<Error>>(
         self,
         mut start: Option<Rows<'_>>,

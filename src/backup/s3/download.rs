@@ -1,11 +1,12 @@
 //! Downloads an S3 object from start to end. An interrupted download resumes where it stopped.
 //!
-//! The code that reads backups uses blocking I/O, so `Download::start` runs the download on a separate thread with its own async
-//! runtime.
+//! The code that reads backups uses blocking I/O, so `Download::start` runs the download on a separate thread
+//! with its own async runtime.
 //!
 //! # Invariants
 //!
-//! All bytes come from one version of the object, and at most `CHUNKS_AHEAD_MAX_COUNT` chunks are queued for the reader.
+//! All bytes come from one version of the object, and at most `CHUNKS_AHEAD_MAX_COUNT` chunks are queued for
+//! the reader.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -25,8 +26,8 @@ const CHUNKS_AHEAD_MAX_COUNT: usize = 16;
 
 /// A blocking reader of an object. Its errors wrap a [`StorageError`].
 pub struct Download {
-    /// Receives the chunks from the download thread. That thread closes the channel after the last chunk or an error, and exits
-    /// if this receiver is dropped.
+    /// Receives the chunks from the download thread. That thread closes the channel after the last chunk or
+    /// an error, and exits if this receiver is dropped.
     chunks: mpsc::Receiver<Result<Bytes, StorageError>>,
     chunk: Bytes,
 }
@@ -54,8 +55,9 @@ impl Download {
         Ok(())
     }
 
-    /// Starts the download on a new thread, with its own runtime. `object` must not have connections that the caller's runtime
-    /// has opened. That runtime is blocked while the caller reads the download, so those connections would hang.
+    /// Starts the download on a new thread, with its own runtime. `object` must not have connections that the
+    /// caller's runtime has opened. That runtime is blocked while the caller reads the download, so those
+    /// connections would hang.
     pub fn start(object: Object) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD_MAX_COUNT);
         thread::Builder::new().name("download".to_owned()).spawn(move || {
@@ -76,7 +78,8 @@ impl Download {
 }
 
 impl Read for Download {
-    /// Fills all of `buffer`, as reading a regular file does. A short read happens only at the end of the object.
+    /// Fills all of `buffer`, as reading a regular file does. A short read happens only at the end of the
+    /// object.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -92,10 +95,12 @@ impl Read for Download {
     }
 }
 
-/// Fetches an object chunk by chunk. After a failure, it requests the rest of the object from where it stopped.
+/// Fetches an object chunk by chunk. After a failure, it requests the rest of the object from where it
+/// stopped.
 struct Stream {
     object: Object,
-    /// The progress of the download. Each attempt to fetch a chunk takes it out of the cell, and puts it back when the attempt ends.
+    /// The progress of the download. Each attempt to fetch a chunk takes it out of the cell, and puts it back
+    /// when the attempt ends.
     state: Cell<State>,
 }
 
@@ -114,7 +119,8 @@ impl State {
 }
 
 impl Stream {
-    /// Returns the next chunk, or `None` at the object's end. The time limit for retries starts again for each chunk.
+    /// Returns the next chunk, or `None` at the object's end. The time limit for retries starts again for
+    /// each chunk.
     async fn next(&self) -> Result<Option<Bytes>, StorageError> {
         let attempt = || async {
             let mut state = self.state.take();

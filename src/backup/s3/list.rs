@@ -11,12 +11,12 @@ use super::object::Object;
 use super::response;
 use crate::error::storage::{Failure, StorageError};
 
-/// The most pages in a row that bring no name after all earlier ones. The limit stops a listing that never ends. It is
-/// high because a store may send empty pages while it passes over deleted objects.
+/// The most pages in a row that bring no name after all earlier ones. The limit stops a listing that never
+/// ends. It is high because a store may send empty pages while it passes over deleted objects.
 const STALLED_PAGES_MAX_COUNT: usize = 10_000;
 
-/// The names on a page of a listing that skips most names. A few suffice to see the end of one chain and the start of
-/// the next.
+/// The names on a page of a listing that skips most names. A few suffice to see the end of one chain and the
+/// start of the next.
 const SKIM_PAGE_COUNT: usize = 10;
 
 impl Object {
@@ -31,7 +31,8 @@ impl Object {
         Ok(())
     }
 
-    /// Like [`Self::list`], but continues after the text that `skip` returns for the last name of each page, if any.
+    /// Like [`Self::list`], but continues after the text that `skip` returns for the last name of each page,
+    /// if any.
     pub async fn skim(
         &self,
         prefix: &str,

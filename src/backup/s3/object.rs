@@ -1,5 +1,5 @@
-//! `Object` is a handle to one key in an S3 bucket. It signs and sends requests for that key. This file also implements the
-//! requests whose bodies fit into memory: checking for existence, and deleting.
+//! `Object` is a handle to one key in an S3 bucket. It signs and sends requests for that key. This file also
+//! implements the requests whose bodies fit into memory: checking for existence, and deleting.
 //!
 //! # Invariants
 //!
@@ -37,8 +37,8 @@ pub struct Object {
 }
 
 impl Object {
-    /// Creates a handle to `key` in `bucket`. It loads the endpoint, credentials and proxy settings, but does not connect to the
-    /// store.
+    /// Creates a handle to `key` in `bucket`. It loads the endpoint, credentials and proxy settings, but does
+    /// not connect to the store.
     pub fn new(bucket: &str, key: &str, args: &S3Settings) -> Result<Self, StorageError> {
         let bucket = settings::bucket(bucket, args, &settings::of_process)?;
         let credentials = settings::credentials(args, &settings::of_process)?;
@@ -75,8 +75,8 @@ impl Object {
         self.store.route.direct.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
     }
 
-    /// Builds a signed HTTP request for `action`, with a timeout of `RESPONSE_TIMEOUT_MS`. Use it only if the request and its
-    /// response are small.
+    /// Builds a signed HTTP request for `action`, with a timeout of `RESPONSE_TIMEOUT_MS`. Use it only if the
+    /// request and its response are small.
     pub(super) fn request<'a>(&self, action: &impl S3Action<'a>) -> RequestBuilder {
         self.sign(action).timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS))
     }
@@ -86,8 +86,8 @@ impl Object {
         response::success(Box::pin(self.store.route.send(request)).await?).await
     }
 
-    /// Repeats `attempt` while its failure is transient, up to a time limit. `verb` describes the operation on this object, for
-    /// the error message.
+    /// Repeats `attempt` while its failure is transient, up to a time limit. `verb` describes the operation
+    /// on this object, for the error message.
     pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,
@@ -96,8 +96,9 @@ impl Object {
         self.retry_long(verb, &Activity::begin(0), attempt).await
     }
 
-    /// Like [`Self::retry`], but for a request that has a large body or takes the store a long time. `activity` extends the
-    /// timeout by the time needed to send the body, and restarts the timeout when the store shows progress.
+    /// Like [`Self::retry`], but for a request that has a large body or takes the store a long time.
+    /// `activity` extends the timeout by the time needed to send the body, and restarts the timeout when the
+    /// store shows progress.
     pub(super) async fn retry_long<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,
@@ -116,8 +117,8 @@ impl Object {
         StorageError::Request { operation: format!("{verb} {}", self.url()), endpoint, failure }
     }
 
-    /// Whether the object exists. The check is a GET of one byte, because a HEAD response has no body, and so would not say why
-    /// a request was refused.
+    /// Whether the object exists. The check is a GET of one byte, because a HEAD response has no body, and so
+    /// would not say why a request was refused.
     pub async fn exists(&self) -> Result<bool, StorageError> {
         let (bucket, credentials, key) = self.address();
         let action = bucket.get_object(credentials, key);

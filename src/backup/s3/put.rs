@@ -1,4 +1,5 @@
-//! Uploads an object from memory in a single PUT request. The request includes the content's MD5, which the store verifies.
+//! Uploads an object from memory in a single PUT request. The request includes the content's MD5, which the
+//! store verifies.
 
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use super::object::Object;
 use super::retry::Activity;
 use crate::error::storage::StorageError;
 
-/// Timeout of the first attempt at a PUT request, not counting the time allowed for sending the body. Each further attempt gets
-/// this many seconds more. The timeout is short, because a backup chain falls behind the cluster while an upload hangs.
+/// Timeout of the first attempt at a PUT request, not counting the time allowed for sending the body. Each
+/// further attempt gets this many seconds more. The timeout is short, because a backup chain falls behind the
+/// cluster while an upload hangs.
 const ATTEMPT_TIMEOUT_S: u64 = 4;
 
 /// The slowest transfer rate that an attempt's timeout allows for.

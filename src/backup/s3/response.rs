@@ -11,8 +11,8 @@ use crate::error::storage::Failure;
 /// Timeout for a small request and its entire response. In a download, it applies to each chunk separately.
 pub(super) const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 
-/// The size limit of a response body, except for an object's content. It must fit a page of a listing, which has 1,000
-/// percent-encoded keys of up to 1 KiB each.
+/// The size limit of a response body, except for an object's content. It must fit a page of a listing, which
+/// has 1,000 percent-encoded keys of up to 1 KiB each.
 const DOCUMENT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// Error text from the store is truncated to this many characters.
@@ -22,14 +22,15 @@ const BUCKET_REGION: &str = "x-amz-bucket-region";
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
-/// Returns `response` unchanged if its status is 2xx. Otherwise, reads its body and returns the store's error as a `Failure`.
+/// Returns `response` unchanged if its status is 2xx. Otherwise, reads its body and returns the store's error
+/// as a `Failure`.
 pub(super) async fn success(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     if status.is_success() {
         return Ok(response);
     }
-    // Add the bucket's region to the error only for the HTTP statuses that a wrong region causes. Amazon also sends the region
-    // header with unrelated errors.
+    // Add the bucket's region to the error only for the HTTP statuses that a wrong region causes. Amazon also
+    // sends the region header with unrelated errors.
     let region = header(&response, BUCKET_REGION).filter(|_| matches!(status.as_u16(), 301 | 307 | 400));
     let region = region.map(shortened);
     let mut failure = refusal(status, &String::from_utf8_lossy(&body(response).await.unwrap_or_default()));
@@ -43,13 +44,14 @@ fn shortened(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(MESSAGE_MAX_CHARS).collect()
 }
 
-/// Converts a connection error into a `Failure`. The message leaves out the request's URL, because the signature in it grants access.
+/// Converts a connection error into a `Failure`. The message leaves out the request's URL, because the
+/// signature in it grants access.
 pub(super) fn network(error: reqwest::Error) -> Failure {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
     let cause = causes.last().expect("the error itself is the first").to_string();
-    // Recognize an untrusted certificate by the error's text. The TLS error cannot be downcast, because it is wrapped in several
-    // `io::Error`s, which hide it from `source`.
+    // Recognize an untrusted certificate by the error's text. The TLS error cannot be downcast, because it is
+    // wrapped in several `io::Error`s, which hide it from `source`.
     if cause == rustls::Error::from(rustls::CertificateError::UnknownIssuer).to_string() {
         return Failure::Network(format!("its certificate is not signed by a trusted CA ({cause})"));
     }
@@ -73,14 +75,14 @@ async fn collect(mut response: Response, on_chunk: impl Fn()) -> Result<Vec<u8>,
     Ok(bytes)
 }
 
-/// Reads an XML response whose root element must be `root`. The body must be checked, because a store may report an error in it
-/// after it has sent status 200.
+/// Reads an XML response whose root element must be `root`. The body must be checked, because a store may
+/// report an error in it after it has sent status 200.
 pub(super) async fn document(response: Response, root: &str) -> Result<String, Failure> {
     slow_document(response, root, || {}).await
 }
 
-/// Like [`document`], but calls `on_chunk` for each chunk received. A store sends whitespace during a slow operation, so the
-/// caller can tell that the store is still working.
+/// Like [`document`], but calls `on_chunk` for each chunk received. A store sends whitespace during a slow
+/// operation, so the caller can tell that the store is still working.
 pub(super) async fn slow_document(
     response: Response,
     root: &str,
@@ -100,14 +102,16 @@ pub(super) async fn slow_document(
     })
 }
 
-/// Returns `text` from its XML element `root` on, with that element's namespace set to Amazon's S3 namespace. Returns `None` if
-/// there is no such element. `rusty_s3` requires that namespace, but some stores use another one, or none.
+/// Returns `text` from its XML element `root` on, with that element's namespace set to Amazon's S3 namespace.
+/// Returns `None` if there is no such element. `rusty_s3` requires that namespace, but some stores use
+/// another one, or none.
 fn with_namespace(text: &str, root: &str) -> Option<String> {
     let (_, content) = text.split_once(&format!("<{root}"))?.1.split_once('>')?;
     Some(format!("<{root} xmlns=\"{NAMESPACE}\">{content}"))
 }
 
-/// Parses an XML error response. It keeps only the `Code` and `Message` elements, because other elements echo the signed request.
+/// Parses an XML error response. It keeps only the `Code` and `Message` elements, because other elements echo
+/// the signed request.
 fn refusal(status: StatusCode, text: &str) -> Failure {
     let element = |name: &str| {
         let content = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
@@ -132,8 +136,8 @@ pub(super) fn extent(response: &Response) -> Result<(u64, u64), Failure> {
     parse().ok_or_else(|| Failure::Invalid("it does not state the object's size".to_owned()))
 }
 
-/// Awaits the future `wait`, and fails with a network error if it takes longer than `RESPONSE_TIMEOUT_MS`. It is used to wait
-/// for a response, or for the next chunk of one.
+/// Awaits the future `wait`, and fails with a network error if it takes longer than `RESPONSE_TIMEOUT_MS`. It
+/// is used to wait for a response, or for the next chunk of one.
 pub(super) async fn in_time<T>(wait: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let waited = tokio::time::timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS), wait).await;
     waited.unwrap_or_else(|_| Err(Failure::Network(format!("no data arrived for {RESPONSE_TIMEOUT_MS} ms"))))

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - The time limit covers everything that an attempt waits for: DNS, a proxy, TLS and the response.
-//! - A request with a large body gets extra time for the transfer, so that a short `--timeout` still works on a slow link.
+//! - A request with a large body gets extra time for the transfer, so that a short `--timeout` still works on
+//!   a slow link.
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -15,12 +16,12 @@ use crate::error::storage::Failure;
 /// How long after a request's first failure it may still be retried, unless `--timeout` is given.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a request waits for an unresponsive store, unless `--timeout` is given. It allows for two attempts at the slow
-/// request that completes a multipart upload.
+/// How long a request waits for an unresponsive store, unless `--timeout` is given. It allows for two
+/// attempts at the slow request that completes a multipart upload.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The shortest time for which a request waits for the store, even if `--timeout` is shorter. It is enough to try the proxy, and
-/// then a direct connection.
+/// The shortest time for which a request waits for the store, even if `--timeout` is shorter. It is enough to
+/// try the proxy, and then a direct connection.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Timeout for opening a connection, including its DNS lookup and its TLS handshake.
@@ -32,8 +33,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// Longest pause between two attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// The slowest upload rate that the timeouts allow for in a single request. It is half of the total rate that a large backup
-/// needs, because a multipart upload sends two parts at a time.
+/// The slowest upload rate that the timeouts allow for in a single request. It is half of the total rate that
+/// a large backup needs, because a multipart upload sends two parts at a time.
 const RATE_MIN_BYTES_PER_S: f64 = 256.0 * 1024.0;
 
 /// The value of `--timeout`, if given. The time limits of S3 requests are derived from it.
@@ -45,8 +46,9 @@ impl Limits {
         self.0.map_or(STALL_TIMEOUT, |timeout| timeout.max(STALL_TIMEOUT_MIN))
     }
 
-    /// Returns the timeout for opening a connection. It is less than half of the request's timeout. That leaves time to try both
-    /// the proxy and a direct connection, so that the error can say why each one failed.
+    /// Returns the timeout for opening a connection. It is less than half of the request's timeout. That
+    /// leaves time to try both the proxy and a direct connection, so that the error can say why each one
+    /// failed.
     pub(super) fn connect(self) -> Duration {
         CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
     }
@@ -88,8 +90,8 @@ impl Limits {
     }
 }
 
-/// The timeout state of one S3 request. The timeout restarts whenever the store shows progress, and is extended by the time
-/// needed to send the request's body.
+/// The timeout state of one S3 request. The timeout restarts whenever the store shows progress, and is
+/// extended by the time needed to send the request's body.
 pub(super) struct Activity {
     /// When the request began, or when the store last showed that it is working on it.
     last: Mutex<Instant>,

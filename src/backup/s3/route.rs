@@ -1,5 +1,5 @@
-//! Sends requests to a store through the proxy that the environment variables name. If that proxy does not answer, it counts as
-//! dead, and requests go directly to the store.
+//! Sends requests to a store through the proxy that the environment variables name. If that proxy does not
+//! answer, it counts as dead, and requests go directly to the store.
 //!
 //! # Invariants
 //!
@@ -18,8 +18,8 @@ use tokio::sync::Mutex;
 use super::response::network;
 use crate::error::storage::Failure;
 
-/// How long a dead proxy is bypassed before it is tried again. At this interval, waiting for a proxy that hangs takes less than
-/// 2 % of a long upload's time.
+/// How long a dead proxy is bypassed before it is tried again. At this interval, waiting for a proxy that
+/// hangs takes less than 2 % of a long upload's time.
 const DEAD_FOR_MS: u64 = 600_000;
 
 /// Looks up an environment variable.
@@ -28,7 +28,8 @@ pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub(super) struct Route {
     pub(super) direct: Client,
     proxy: Option<Proxy>,
-    /// The HTTP client that uses the proxy. It is `None` if no proxy is set, or if the proxy's environment variable is malformed.
+    /// The HTTP client that uses the proxy. It is `None` if no proxy is set, or if the proxy's environment
+    /// variable is malformed.
     proxied: Option<Client>,
     tls: Arc<ClientConfig>,
     health: Mutex<Health>,
@@ -74,8 +75,8 @@ impl Route {
             Err(error) if error.is_connect() => network(error),
             result => return result.map_err(network),
         };
-        // The direct connection has failed too. The store may be reachable only through the proxy, so let the next attempt try
-        // the proxy again.
+        // The direct connection has failed too. The store may be reachable only through the proxy, so let the
+        // next attempt try the proxy again.
         if let Health::Dead { until, .. } = &mut *self.health.lock().await {
             *until = Instant::now();
         }
@@ -91,8 +92,8 @@ impl Route {
             Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
                 Err(refused(response.status()))
             }
-            // reqwest does not report the HTTP status with which the proxy refused a tunnel, so send the proxy a separate
-            // request to learn it.
+            // reqwest does not report the HTTP status with which the proxy refused a tunnel, so send the
+            // proxy a separate request to learn it.
             Err(error) if error.is_connect() => Err(match self.probe(proxy, &store).await {
                 Ok(Some(status)) if !status.is_success() && store.scheme() == "https" => refused(status),
                 _ => Failure::Network(format!("it is not reachable through {proxy} ({})", network(error))),
@@ -124,8 +125,8 @@ impl Route {
         Some(reason)
     }
 
-    /// Tests the proxy. Returns the HTTP status of its answer, or `Err` with the reason if the proxy is dead. A TLS error
-    /// returns `Ok(None)`: the proxy is alive, but has sent no status.
+    /// Tests the proxy. Returns the HTTP status of its answer, or `Err` with the reason if the proxy is dead.
+    /// A TLS error returns `Ok(None)`: the proxy is alive, but has sent no status.
     async fn probe(&self, proxy: &Proxy, store: &Url) -> Result<Option<StatusCode>, String> {
         match tokio::time::timeout(self.connect_timeout, probe_proxy(proxy, self.tls.clone(), store)).await {
             Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => Ok(None),

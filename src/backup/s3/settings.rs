@@ -1,5 +1,5 @@
-//! Reads the S3 store's endpoint, region and credentials from flags, files and the usual `AWS_*` variables. It never asks an
-//! instance metadata service, and opens no connection.
+//! Reads the S3 store's endpoint, region and credentials from flags, files and the usual `AWS_*` variables.
+//! It never asks an instance metadata service, and opens no connection.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,8 +43,8 @@ pub(super) fn bucket(name: &str, args: &S3Settings, variable: Variables<'_>) -> 
         }
         (None, Some(region)) => {
             let country = if region.starts_with("cn-") { ".cn" } else { "" };
-            // Check whether the bucket's name can be part of the host name. A name with a dot cannot, because Amazon's TLS
-            // certificate would not cover that host.
+            // Check whether the bucket's name can be part of the host name. A name with a dot cannot, because
+            // Amazon's TLS certificate would not cover that host.
             let is_host_name = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
             (format!("https://s3.{region}.amazonaws.com{country}"), is_host_name)
         }
@@ -89,8 +89,8 @@ fn read_credentials(path: &Path, profile: Option<&str>) -> Result<Credentials, S
     parse_credentials(&text, profile.unwrap_or("default")).map_err(invalid)
 }
 
-/// Parses the credentials of `profile` from `text`, which has the format of `~/.aws/credentials`. Lines before the first section
-/// belong to every profile, so a file of environment variables works too.
+/// Parses the credentials of `profile` from `text`, which has the format of `~/.aws/credentials`. Lines
+/// before the first section belong to every profile, so a file of environment variables works too.
 fn parse_credentials(text: &str, profile: &str) -> Result<Credentials, String> {
     let mut values = Vec::new();
     let mut is_in_profile = true;
@@ -146,14 +146,16 @@ pub(super) fn route(
     let tls = ClientConfig::builder_with_provider(provider());
     let tls = tls.with_safe_default_protocol_versions().expect("ring supports the default versions");
     let mut tls = tls.dangerous().with_custom_certificate_verifier(Arc::new(ca_file)).with_no_client_auth();
-    // Disable TLS session resumption, because a resumed session would still work after the store's certificate has expired.
+    // Disable TLS session resumption, because a resumed session would still work after the store's
+    // certificate has expired.
     tls.resumption = Resumption::disabled();
     let builder = || {
         Client::builder()
             .tls_backend_preconfigured(tls.clone())
             .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(Limits(args.timeout).connect())
-            // Follow no redirects: a signature is valid for only one host, and the backup must not be sent to any other host.
+            // Follow no redirects: a signature is valid for only one host, and the backup must not be sent to
+            // any other host.
             .redirect(redirect::Policy::none())
     };
     Route::new(bucket.base_url(), Limits(args.timeout).connect(), &tls, builder, variable)

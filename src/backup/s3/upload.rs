@@ -1,11 +1,12 @@
 //! Streams a backup into an S3 object, as a multipart upload.
 //!
-//! The node that sends a backup aborts it if the receiver stops reading. So even while the store is slow or a part is being
-//! retried, the upload keeps accepting bytes at a low rate, until its queue is full.
+//! The node that sends a backup aborts it if the receiver stops reading. So even while the store is slow or a
+//! part is being retried, the upload keeps accepting bytes at a low rate, until its queue is full.
 //!
 //! # Invariants
 //!
-//! - Memory holds at most `PARTS_QUEUED_MAX_COUNT` parts, besides the part that is being filled. Nothing is written to disk.
+//! - Memory holds at most `PARTS_QUEUED_MAX_COUNT` parts, besides the part that is being filled. Nothing is
+//!   written to disk.
 //! - The object appears only when all parts are stored. The store checks each part against its MD5.
 
 use std::collections::VecDeque;
@@ -27,33 +28,36 @@ use super::response;
 use super::retry::Activity;
 use crate::error::storage::{Failure, StorageError};
 
-/// Size of each part of an upload, except the last. S3 requires at least 5 MiB, and some stores require that the parts have
-/// equal sizes.
+/// Size of each part of an upload, except the last. S3 requires at least 5 MiB, and some stores require that
+/// the parts have equal sizes.
 const PART_BYTES: usize = 8 * 1024 * 1024;
 
 /// The most parts of one upload that S3 allows.
 const PARTS_MAX_COUNT: u16 = 10_000;
 
-/// The most parts that are uploaded concurrently. With two, the network stays busy with one part while the store commits the other.
+/// The most parts that are uploaded concurrently. With two, the network stays busy with one part while the
+/// store commits the other.
 const PARTS_SENDING_MAX_COUNT: usize = 2;
 
-/// The most parts that are in flight or waiting. If the store makes no progress, bytes that arrive at `LOW_RATE_BYTES_PER_S`
-/// fill this queue in about two minutes.
+/// The most parts that are in flight or waiting. If the store makes no progress, bytes that arrive at
+/// `LOW_RATE_BYTES_PER_S` fill this queue in about two minutes.
 const PARTS_QUEUED_MAX_COUNT: usize = 10;
 
-/// While the S3 store is slow and parts are queued, the upload still accepts the backup's bytes at this rate. The node that
-/// sends the backup aborts the transfer if it cannot send a chunk in time. Reading at this rate drains the socket buffers fast
-/// enough to prevent that.
+/// While the S3 store is slow and parts are queued, the upload still accepts the backup's bytes at this rate.
+/// The node that sends the backup aborts the transfer if it cannot send a chunk in time. Reading at this rate
+/// drains the socket buffers fast enough to prevent that.
 const LOW_RATE_BYTES_PER_S: f64 = 512.0 * 1024.0;
 
-/// Timeout of one attempt to send a part, or to complete the upload. A store can need minutes to complete an upload.
+/// Timeout of one attempt to send a part, or to complete the upload. A store can need minutes to complete an
+/// upload.
 const PART_TIMEOUT_MS: u64 = 300_000;
 
-/// Timeout for aborting an upload. It is short, because the upload may be aborted precisely because the store does not answer.
+/// Timeout for aborting an upload. It is short, because the upload may be aborted precisely because the store
+/// does not answer.
 const ABORT_TIMEOUT_MS: u64 = 5_000;
 
-/// How many bytes at the end of the object are read back to verify the upload. They hold the backup's checksum or, if it is
-/// encrypted, its last authentication tag.
+/// How many bytes at the end of the object are read back to verify the upload. They hold the backup's
+/// checksum or, if it is encrypted, its last authentication tag.
 const TAIL_BYTES: usize = 64;
 
 const CONTENT_MD5: &str = "content-md5";
@@ -75,8 +79,8 @@ pub struct Upload {
 /// The state shared by the tasks that upload the parts.
 struct Shared {
     object: Object,
-    /// The ID of the multipart upload. The upload is created lazily, by the task that sends the first part. The node that sends
-    /// the backup therefore does not have to wait for that request.
+    /// The ID of the multipart upload. The upload is created lazily, by the task that sends the first part.
+    /// The node that sends the backup therefore does not have to wait for that request.
     id: OnceCell<String>,
     sending: Semaphore,
 }
@@ -134,8 +138,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Waits until the oldest queued part is uploaded, removes it from the queue, and records its ETag. If the wait is
-    /// cancelled, the part stays in the queue.
+    /// Waits until the oldest queued part is uploaded, removes it from the queue, and records its ETag. If
+    /// the wait is cancelled, the part stays in the queue.
     async fn await_part(&mut self) -> Result<(), StorageError> {
         let sent = self.queued.front_mut().expect("a part is queued").await;
         self.queued.pop_front();
@@ -143,7 +147,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Uploads the remaining parts, and completes the multipart upload. Then verifies that the store serves the complete object.
+    /// Uploads the remaining parts, and completes the multipart upload. Then verifies that the store serves
+    /// the complete object.
     pub async fn complete(&mut self) -> Result<(), StorageError> {
         if !self.filling.is_empty() {
             self.queue_part()?;
@@ -166,15 +171,16 @@ impl Upload {
         match object.retry_long("complete the upload of", &activity, attempt).await {
             Ok(_) => {
                 let verified = self.verify().await;
-                // Delete an object that differs from what was uploaded, because `--keep` would count it as a backup. Leave it if
-                // an object with this name may have existed before. The returned error asks the operator to delete the object if
-                // it is still there.
+                // Delete an object that differs from what was uploaded, because `--keep` would count it as a
+                // backup. Leave it if an object with this name may have existed before. The returned error
+                // asks the operator to delete the object if it is still there.
                 if matches!(verified, Err(StorageError::NotAsUploaded { .. })) && !self.may_replace {
                     object.delete().await.ok();
                 }
                 verified
             }
-            // An earlier attempt may have completed the upload, although its response was lost. So check whether the object is there.
+            // An earlier attempt may have completed the upload, although its response was lost. So check
+            // whether the object is there.
             Err(error) if error.failure().is_some_and(|it| it.is_absent() || it.is_transient()) => {
                 self.verify().await.or(Err(error))
             }
@@ -182,7 +188,8 @@ impl Upload {
         }
     }
 
-    /// Reads the object's last bytes back from the store, and checks that they and the object's size match what was uploaded.
+    /// Reads the object's last bytes back from the store, and checks that they and the object's size match
+    /// what was uploaded.
     async fn verify(&self) -> Result<(), StorageError> {
         let object = &self.shared.object;
         let start = self.bytes - self.tail.len() as u64;
@@ -191,7 +198,8 @@ impl Upload {
         let attempt = || async {
             let response =
                 match object.send(object.request(&action).header(RANGE, format!("bytes={start}-"))).await {
-                    // The new object may not be visible yet, because a cache or a replica of the store may lag.
+                    // The new object may not be visible yet, because a cache or a replica of the store may
+                    // lag.
                     Err(failure) if failure.is_absent() => return Err(Failure::NotVisible),
                     Err(Failure::Refused { status: 416, .. }) => return Ok(false),
                     response => response?,

@@ -1,4 +1,5 @@
-//! Converts a snapshot of etcd into a backup in a temporary file, which `restore` and `backup --check` read like any other.
+//! Converts a snapshot of etcd into a backup in a temporary file, which `restore` and `backup --check` read
+//! like any other.
 //!
 //! The temporary files have no names, so they go away however the command ends.
 
@@ -22,7 +23,8 @@ pub struct Converted {
 }
 
 impl Converted {
-    /// Converts the etcd snapshot in `snapshot`, which must be a regular file. `path` is used only in error messages.
+    /// Converts the etcd snapshot in `snapshot`, which must be a regular file. `path` is used only in error
+    /// messages.
     pub fn new(path: &Path, snapshot: File) -> Result<Self, Error> {
         let ((directory, backup), (_, index)) = (temporary_file()?, temporary_file()?);
         let style = ProgressStyle::with_template("convert  {bar:40} {pos}%, {eta} left");
@@ -45,8 +47,8 @@ impl Converted {
         }
     }
 
-    /// Returns a handle to the converted backup, positioned at its start. All handles share one file position, so only the
-    /// newest handle may be read.
+    /// Returns a handle to the converted backup, positioned at its start. All handles share one file
+    /// position, so only the newest handle may be read.
     pub fn open(&self) -> io::Result<File> {
         let mut backup = self.backup.try_clone()?;
         backup.rewind()?;

@@ -1,6 +1,7 @@
 //! Lets a pipe be read several times, by copying the bytes read from it to a temporary file.
 //!
-//! The pipe is read only as far as a reader asks. So an endless pipe that holds no backup is refused before its copy fills the disk.
+//! The pipe is read only as far as a reader asks. So an endless pipe that holds no backup is refused before
+//! its copy fills the disk.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! File names in the archive are never used as paths. No more bytes are unzipped than the size that the archive declares for the file.
+//! File names in the archive are never used as paths. No more bytes are unzipped than the size that the
+//! archive declares for the file.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -17,15 +18,16 @@ use crate::error::storage::StorageError;
 /// The first bytes of an archive with files, and of an empty archive.
 const MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
-/// When macOS creates a zip archive, it adds this directory to hold the files' attributes. Entries in it are ignored.
+/// When macOS creates a zip archive, it adds this directory to hold the files' attributes. Entries in it are
+/// ignored.
 const ATTRIBUTES_DIRECTORY: &[u8] = b"__MACOSX/";
 
 pub(super) fn is_archive(start: &[u8]) -> bool {
     MAGICS.iter().any(|magic| start.starts_with(magic))
 }
 
-/// Calls `read` with a reader of the archive's only file, and with that file's unzipped size. If the file's checksum is wrong,
-/// the reader fails when it reaches the end.
+/// Calls `read` with a reader of the archive's only file, and with that file's unzipped size. If the file's
+/// checksum is wrong, the reader fails when it reaches the end.
 pub(super) fn read_only_file<T>(
     path: &Path,
     archive: File,

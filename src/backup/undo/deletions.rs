@@ -1,4 +1,5 @@
-//! Finds the keys that were deleted in a range of revisions, called the window, and the values to restore them with.
+//! Finds the keys that were deleted in a range of revisions, called the window, and the values to restore
+//! them with.
 
 use aspen_model::KeyValue;
 
@@ -23,15 +24,15 @@ impl Deletions {
         }
     }
 
-    /// Returns the rows that restore the keys that were deleted in the examined range of revisions. `start` reads the keys as
-    /// they were at the start of that range. Only keys that `start` selects are returned. Each row's `mod_revision` is the
-    /// revision of its deletion.
+    /// Returns the rows that restore the keys that were deleted in the examined range of revisions. `start`
+    /// reads the keys as they were at the start of that range. Only keys that `start` selects are returned.
+    /// Each row's `mod_revision` is the revision of its deletion.
     ///
-    /// A key that existed at the start of the range gets the value that it had then, not its last value. A later value may
-    /// already be a step of the deletion, as when Kubernetes sets `deletionTimestamp`.
+    /// A key that existed at the start of the range gets the value that it had then, not its last value. A
+    /// later value may already be a step of the deletion, as when Kubernetes sets `deletionTimestamp`.
     ///
-    /// Only the outcome of a transaction counts. If a transaction deletes a key and puts it again, the key was never deleted. If
-    /// it creates a key and deletes it again, the key never existed.
+    /// Only the outcome of a transaction counts. If a transaction deletes a key and puts it again, the key
+    /// was never deleted. If it creates a key and deletes it again, the key never existed.
     pub async fn into_rows(self, mut start: Rows<'_>) -> Result<Rows<'static>, Error> {
         let mut changes = self.changes.finish()?;
         let mut deleted = Spool::default();

@@ -1,5 +1,5 @@
-//! Asks the cluster which leases still exist, and caches the answers. An outdated answer is safe, because the cluster refuses a
-//! put whose lease has expired or was revoked.
+//! Asks the cluster which leases still exist, and caches the answers. An outdated answer is safe, because the
+//! cluster refuses a put whose lease has expired or was revoked.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,9 +11,11 @@ const ANSWERS_MAX_COUNT: usize = 100_000;
 pub(super) enum Leases {
     /// Nothing has been fetched from the cluster yet, because no key with a lease has been checked.
     Unknown,
-    /// The IDs of all leases in the cluster, fetched once. The set is bounded, because the cluster limits the number of leases.
+    /// The IDs of all leases in the cluster, fetched once. The set is bounded, because the cluster limits the
+    /// number of leases.
     Listed(HashSet<u64>),
-    /// Leases are looked up one at a time. The map caches, for each lease ID, whether that lease has expired or was revoked.
+    /// Leases are looked up one at a time. The map caches, for each lease ID, whether that lease has expired
+    /// or was revoked.
     Queried(HashMap<u64, bool>),
 }
 
@@ -22,7 +24,8 @@ impl Leases {
         Self::Queried(HashMap::new())
     }
 
-    /// Whether this lease has expired or was revoked. `lease` is 0 for a key without a lease, which returns false.
+    /// Whether this lease has expired or was revoked. `lease` is 0 for a key without a lease, which returns
+    /// false.
     pub(super) async fn has_ended(&mut self, client: &KvClient, lease: i64) -> Result<bool, ClientError> {
         let lease = lease.cast_unsigned();
         loop {
@@ -46,8 +49,8 @@ impl Leases {
     async fn list(client: &KvClient) -> Result<Self, ClientError> {
         match client.leases().await {
             Ok(leases) => Ok(Self::Listed(leases.into_iter().collect())),
-            // Listing all leases needs permission to read the keys of all leases. Without that permission, query each lease
-            // separately.
+            // Listing all leases needs permission to read the keys of all leases. Without that permission,
+            // query each lease separately.
             Err(error) if error.code() == "permission_denied" => Ok(Self::queried()),
             Err(error) if error.code() == "unsupported_by_backend" => Ok(Self::Listed(HashSet::new())),
             Err(error) => Err(error),
@@ -55,7 +58,8 @@ impl Leases {
     }
 }
 
-/// Asks the cluster about one lease, and returns true if it no longer exists, because it has expired or was revoked.
+/// Asks the cluster about one lease, and returns true if it no longer exists, because it has expired or was
+/// revoked.
 async fn query(client: &KvClient, lease: u64) -> Result<bool, ClientError> {
     match client.lease(lease).await {
         Ok(_) => Ok(false),

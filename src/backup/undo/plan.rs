@@ -1,5 +1,5 @@
-//! Plans a restore: compares the keys of the source, such as a backup, with the cluster's current keys, and collects the changes
-//! in the order in which they will be written. It writes nothing.
+//! Plans a restore: compares the keys of the source, such as a backup, with the cluster's current keys, and
+//! collects the changes in the order in which they will be written. It writes nothing.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,27 +19,28 @@ use crate::rows::Rows;
 use crate::selection::Selector;
 use crate::spool::{Spool, Spooled};
 
-/// An upper bound on the bytes that each change adds to a transaction, besides its key and value. A change takes one comparison
-/// and one operation.
+/// An upper bound on the bytes that each change adds to a transaction, besides its key and value. A change
+/// takes one comparison and one operation.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 /// What a restore plans to do with one key, including the value and the lease to write.
 pub struct Change {
     pub action: Action,
     pub key: Bytes,
-    /// The value to restore. It is `None` if the source lacks the key, or in a dry run that does not print values.
+    /// The value to restore. It is `None` if the source lacks the key, or in a dry run that does not print
+    /// values.
     pub value: Option<Bytes>,
     /// The value that the key has now. It is present only if the key exists, and a dry run prints the values.
     pub current_value: Option<Bytes>,
     /// The lease to restore. In a dry run, it is the lease that the key has now.
     pub lease: i64,
-    /// The key's `mod_revision` in the cluster when the plan was made, or 0 if the key did not exist. The change is written only
-    /// if the key still has this revision.
+    /// The key's `mod_revision` in the cluster when the plan was made, or 0 if the key did not exist. The
+    /// change is written only if the key still has this revision.
     pub(super) seen_revision: i64,
 }
 
-/// The fields of a [`Change`] that have no counterpart in `KeyValue`. A `Spool` can hold only `KeyValue` rows, so these fields
-/// are encoded into the row's value.
+/// The fields of a [`Change`] that have no counterpart in `KeyValue`. A `Spool` can hold only `KeyValue`
+/// rows, so these fields are encoded into the row's value.
 #[derive(prost::Message)]
 struct SpooledChange {
     #[prost(int64, tag = "1")]
@@ -84,23 +85,26 @@ impl Size {
     }
 }
 
-/// A summary of what a restore has done, or what a dry run would do. It is printed as JSON, so the field names must stay stable.
+/// A summary of what a restore has done, or what a dry run would do. It is printed as JSON, so the field
+/// names must stay stable.
 #[derive(Default, serde::Serialize)]
 pub struct Tally {
-    /// The revision of the data that is restored. It is `None` if that data comes from a file that `aspen export` wrote.
+    /// The revision of the data that is restored. It is `None` if that data comes from a file that
+    /// `aspen export` wrote.
     pub source_revision: Option<Revision>,
-    /// The cluster's revision before the restore, taken when the command began to read the cluster's current keys.
+    /// The cluster's revision before the restore, taken when the command began to read the cluster's current
+    /// keys.
     pub previous_revision: Revision,
     /// The revision of this command's last write. It equals `previous_revision` if nothing was written.
     pub revision: Revision,
     pub writes: u64,
     pub counts: BTreeMap<Action, u64>,
     pub granted_leases: u64,
-    /// The number of keys in the imported file that are left alone because they have a lease in the cluster. `counts` includes
-    /// them under `keep_changed` or `conflict`.
+    /// The number of keys in the imported file that are left alone because they have a lease in the cluster.
+    /// `counts` includes them under `keep_changed` or `conflict`.
     pub leased_keys: u64,
-    /// The range of revisions that this command has written. It is `None` if the command wrote nothing, or if another client
-    /// wrote between two of its writes.
+    /// The range of revisions that this command has written. It is `None` if the command wrote nothing, or if
+    /// another client wrote between two of its writes.
     pub own_revisions: Option<Revisions>,
 }
 
@@ -128,27 +132,29 @@ pub struct Plan {
     pub tally: Tally,
     pub rules: Rules,
     pub selectors: Vec<Selector>,
-    /// The requested keys, prefixes and patterns that match no key in the source. They are probably mistyped. If
-    /// `Rules::may_empty` is true, those that match a key in the cluster are not listed.
+    /// The requested keys, prefixes and patterns that match no key in the source. They are probably mistyped.
+    /// If `Rules::may_empty` is true, those that match a key in the cluster are not listed.
     pub unmatched: Vec<Selector>,
-    /// The first key to be changed that the user may have selected by accident, and the number of such keys. Such a key matches
-    /// only a prefix that ends in the middle of a path segment, as `shop-test` matches the prefix `shop`. It is set only with
-    /// `--replace`.
+    /// The first key to be changed that the user may have selected by accident, and the number of such keys.
+    /// Such a key matches only a prefix that ends in the middle of a path segment, as `shop-test` matches the
+    /// prefix `shop`. It is set only with `--replace`.
     pub neighbours: Option<(Bytes, u64)>,
     /// The first key that makes an undo fail, because a later revision has written it again.
     pub refused_key: Option<Bytes>,
-    /// Whether a key to be written has a lease or gets one. An undo of those writes must then include such keys.
+    /// Whether a key to be written has a lease or gets one. An undo of those writes must then include such
+    /// keys.
     pub writes_leased: bool,
     pub(super) size: Size,
     changes: Spooled,
-    /// The keys that an undo has skipped, such as those that a later revision has changed. They are collected to be listed after
-    /// the writes.
+    /// The keys that an undo has skipped, such as those that a later revision has changed. They are collected
+    /// to be listed after the writes.
     left_out: Spool,
 }
 
 impl Plan {
-    /// Builds the plan by reading all of `old` (the source) and `current` (the cluster), and comparing them. For an undo,
-    /// `last_changes` has the keys that the undone revisions changed, and only those keys are compared.
+    /// Builds the plan by reading all of `old` (the source) and `current` (the cluster), and comparing them.
+    /// For an undo, `last_changes` has the keys that the undone revisions changed, and only those keys are
+    /// compared.
     pub async fn new(
         client: &KvClient,
         mut old: Rows<'_>,
@@ -219,8 +225,9 @@ impl Plan {
         Ok(Self { changes: spool.finish()?, ..plan })
     }
 
-    /// Adds a change to the plan. If the change will be written, or a dry run must list it, it is pushed to `spool`, which sorts
-    /// by `rank`. If it will not be written, it is counted in `tally` now. Otherwise, the writer counts it later.
+    /// Adds a change to the plan. If the change will be written, or a dry run must list it, it is pushed to
+    /// `spool`, which sorts by `rank`. If it will not be written, it is counted in `tally` now. Otherwise,
+    /// the writer counts it later.
     fn add(&mut self, mut change: Change, rank: u64, spool: &mut Spool) -> Result<(), Error> {
         if change.action.writes() {
             self.size = self.size.with(&change);
@@ -234,8 +241,9 @@ impl Plan {
         spool.push(rank, &change.into_row())
     }
 
-    /// Counts `action` in `tally` as the final outcome for the key of `change`. If an undo has skipped the key, the key is also
-    /// saved to be listed later. The first skipped key that makes the undo fail is recorded in `refused_key`.
+    /// Counts `action` in `tally` as the final outcome for the key of `change`. If an undo has skipped the
+    /// key, the key is also saved to be listed later. The first skipped key that makes the undo fail is
+    /// recorded in `refused_key`.
     pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         *self.tally.counts.entry(action).or_default() += 1;
         if self.rules.refuses_changed && matches!(action, Action::KeepChanged | Action::Conflict) {
@@ -248,15 +256,15 @@ impl Plan {
         self.left_out.push(0, &named.into_row())
     }
 
-    /// Ends the writing phase, and discards any changes that were not written. From then on, [`Self::pop`] returns the keys that
-    /// an undo has skipped.
+    /// Ends the writing phase, and discards any changes that were not written. From then on, [`Self::pop`]
+    /// returns the keys that an undo has skipped.
     pub(super) fn end_writes(&mut self) -> Result<(), Error> {
         self.changes = std::mem::take(&mut self.left_out).finish()?;
         Ok(())
     }
 
-    /// Returns the next change to write. In a dry run, it returns the next key that differs between the source and the cluster.
-    /// After `end_writes`, it returns the next key that an undo has skipped.
+    /// Returns the next change to write. In a dry run, it returns the next key that differs between the
+    /// source and the cluster. After `end_writes`, it returns the next key that an undo has skipped.
     pub fn pop(&mut self) -> Result<Option<Change>, Error> {
         Ok(self.changes.pop()?.map(Change::from_row))
     }
@@ -280,8 +288,8 @@ struct Pair {
     last: Option<KeyValue>,
 }
 
-/// Returns the next key to compare, with its old and its current row. For an undo, that is the next key of `last_changes`.
-/// Otherwise, it is the lowest remaining key of `old` or `current`.
+/// Returns the next key to compare, with its old and its current row. For an undo, that is the next key of
+/// `last_changes`. Otherwise, it is the lowest remaining key of `old` or `current`.
 async fn next_pair(
     old: &mut Rows<'_>,
     current: &mut Rows<'_>,

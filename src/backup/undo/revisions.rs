@@ -1,4 +1,5 @@
-//! The range of revisions that `aspen undo` reverts, and the last change that those revisions made to each key.
+//! The range of revisions that `aspen undo` reverts, and the last change that those revisions made to each
+//! key.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +19,8 @@ pub struct Revisions {
 }
 
 impl Revisions {
-    /// The revision just before this range. An undo of the range restores keys to their state at that revision.
+    /// The revision just before this range. An undo of the range restores keys to their state at that
+    /// revision.
     pub fn before(self) -> Revision {
         Revision(self.first.0 - 1)
     }
@@ -58,8 +60,8 @@ impl FromStr for Revisions {
 pub struct LastChanges(pub(super) Spool);
 
 impl LastChanges {
-    /// Records a change if its key is in `selection`. The changes of one key must be added oldest first, because each replaces
-    /// the previous one.
+    /// Records a change if its key is in `selection`. The changes of one key must be added oldest first,
+    /// because each replaces the previous one.
     pub fn add(&mut self, event: Event, selection: &Selection) -> Result<(), Error> {
         match event {
             Event::Change { row, .. } if selection.contains(&row.key) => self.0.push(0, &row),

@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use super::revisions::Revisions;
 
-/// What a restore or an undo does with a key. The variant names appear in the JSON output, so they must stay stable.
+/// What a restore or an undo does with a key. The variant names appear in the JSON output, so they must stay
+/// stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -14,18 +15,20 @@ pub enum Action {
     Delete,
     /// Nothing is written, because the key already has the value and the lease that would be restored.
     Unchanged,
-    /// The key is left alone although it differs from the source, because neither `--replace` nor an import's `--overwrite` was
-    /// given. In an undo, this means that a later revision has changed the key.
+    /// The key is left alone although it differs from the source, because neither `--replace` nor an import's
+    /// `--overwrite` was given. In an undo, this means that a later revision has changed the key.
     KeepChanged,
     /// The key is left alone although the source lacks it, because only `--replace` would delete it.
     KeepNew,
-    /// The key is left alone, because it has a lease, or an undo would give it one. It may be a lock or a registration.
+    /// The key is left alone, because it has a lease, or an undo would give it one. It may be a lock or a
+    /// registration.
     KeepLeased,
     LeaseEnded,
-    /// The key is left alone, because a client wrote it during the restore. An import also uses this for a key that has a lease
-    /// in the cluster.
+    /// The key is left alone, because a client wrote it during the restore. An import also uses this for a
+    /// key that has a lease in the cluster.
     Conflict,
-    /// The key is not restored, because the cluster refuses its write as too large, even in a transaction of its own.
+    /// The key is not restored, because the cluster refuses its write as too large, even in a transaction of
+    /// its own.
     TooLarge,
 }
 
@@ -59,11 +62,12 @@ pub enum Basis {
     Deletions,
     /// A file of `aspen export`, which leaves out keys with a lease.
     Export,
-    /// The source is a backup, and the comparison shows what a full restore of it would change. A full restore replaces all keys
-    /// and leases, even those that clients write meanwhile. This variant is used only for dry runs.
+    /// The source is a backup, and the comparison shows what a full restore of it would change. A full
+    /// restore replaces all keys and leases, even those that clients write meanwhile. This variant is used
+    /// only for dry runs.
     FullRestore,
-    /// The source is the cluster's state just before these revisions, which are to be undone. Only the keys that they changed
-    /// are restored.
+    /// The source is the cluster's state just before these revisions, which are to be undone. Only the keys
+    /// that they changed are restored.
     Undo(Revisions),
 }
 
@@ -72,14 +76,17 @@ pub struct Rules {
     pub basis: Basis,
     /// Whether existing keys may be overwritten and deleted.
     pub replaces: bool,
-    /// Whether existing keys may be overwritten even if `replaces` is false. This does not allow deleting keys.
+    /// Whether existing keys may be overwritten even if `replaces` is false. This does not allow deleting
+    /// keys.
     pub overwrites: bool,
-    /// Whether an undo fails if a later revision has written one of its keys again. If false, the undo skips such keys.
+    /// Whether an undo fails if a later revision has written one of its keys again. If false, the undo skips
+    /// such keys.
     pub refuses_changed: bool,
-    /// Whether keys that have a lease are left alone. An undo then also spares the keys that would get one, unless
-    /// `lease_ttl_s` asks for those.
+    /// Whether keys that have a lease are left alone. An undo then also spares the keys that would get one,
+    /// unless `lease_ttl_s` asks for those.
     pub spares_leased: bool,
-    /// If set, leases that have expired or were revoked are granted again with this time to live, so that their keys can be restored.
+    /// If set, leases that have expired or were revoked are granted again with this time to live, so that
+    /// their keys can be restored.
     pub lease_ttl_s: Option<u64>,
     pub is_dry_run: bool,
     /// Whether a dry run shows each key's current value, and the value that would be restored.
@@ -96,8 +103,9 @@ impl Rules {
         matches!(self.basis, Basis::Undo(_))
     }
 
-    /// Decides what happens to a key, given its row in the source (`old`) and in the cluster (`now`). `began` is the cluster's
-    /// revision when the command began to read the cluster's keys. Returns `None` for a key that the restore ignores.
+    /// Decides what happens to a key, given its row in the source (`old`) and in the cluster (`now`). `began`
+    /// is the cluster's revision when the command began to read the cluster's keys. Returns `None` for a key
+    /// that the restore ignores.
     pub(super) fn decide(
         self,
         old: Option<&KeyValue>,
@@ -125,11 +133,12 @@ impl Rules {
         })
     }
 
-    /// Corrects `action` for the leases of a key. `old` is the lease that the key would get, and `now` is the one that
-    /// it has. Either is 0 for no lease. `has_ended` says whether `old` has expired or was revoked.
+    /// Corrects `action` for the leases of a key. `old` is the lease that the key would get, and `now` is the
+    /// one that it has. Either is 0 for no lease. `has_ended` says whether `old` has expired or was revoked.
     ///
-    /// A live lease does not prove that its client still wants the key, because a client can release a lock and keep
-    /// the lease. A spared key never counts as changed, or each busy lock would make the whole undo fail.
+    /// A live lease does not prove that its client still wants the key, because a client can release a lock
+    /// and keep the lease. A spared key never counts as changed, or each busy lock would make the whole undo
+    /// fail.
     pub(super) fn respect_leases(self, action: Action, old: i64, now: i64, has_ended: bool) -> Action {
         let needs_grant = action.writes() && has_ended;
         let may_be_lock = if self.is_undo() {
@@ -148,26 +157,28 @@ impl Rules {
         }
     }
 
-    /// Whether to accept a requested key, prefix or pattern that matches nothing in the source. The restore then deletes all
-    /// current keys that match it. This is allowed only with `--replace`, and only if the source is the cluster's own history.
-    /// If a backup lacks those keys, the user has more likely picked the wrong file.
+    /// Whether to accept a requested key, prefix or pattern that matches nothing in the source. The restore
+    /// then deletes all current keys that match it. This is allowed only with `--replace`, and only if the
+    /// source is the cluster's own history. If a backup lacks those keys, the user has more likely picked the
+    /// wrong file.
     pub(super) fn may_empty(self) -> bool {
         self.replaces && self.basis == Basis::History
     }
 
-    /// Returns a key's place in the order of writes: lower ranks are written first. Deleted keys are restored in the reverse
-    /// order of their deletion. In any other restore, all keys have rank 0.
+    /// Returns a key's place in the order of writes: lower ranks are written first. Deleted keys are restored
+    /// in the reverse order of their deletion. In any other restore, all keys have rank 0.
     pub(super) fn rank(self, old: &KeyValue) -> u64 {
         if self.basis == Basis::Deletions { u64::MAX - old.mod_revision.cast_unsigned() } else { 0 }
     }
 }
 
-/// Decides what an undo does with one key. `before` is the key's row before the undone revisions, and `now` is its current row.
-/// `last` is its last change in those revisions, which has version 0 if it is a delete.
+/// Decides what an undo does with one key. `before` is the key's row before the undone revisions, and `now`
+/// is its current row. `last` is its last change in those revisions, which has version 0 if it is a delete.
 ///
-/// A key that has changed since `last` is left alone. A later put counts as a change even if it repeats the value, because the
-/// client that sent it relies on that value. Equal revisions do not prove that the key is unchanged, so the values are compared
-/// too: a full restore from another cluster's backup can bring in a key with the same revision.
+/// A key that has changed since `last` is left alone. A later put counts as a change even if it repeats the
+/// value, because the client that sent it relies on that value. Equal revisions do not prove that the key is
+/// unchanged, so the values are compared too: a full restore from another cluster's backup can bring in a key
+/// with the same revision.
 pub(super) fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Option<&KeyValue>) -> Action {
     let left = (last.version != 0).then_some((last.mod_revision, content(last)));
     match (before, now) {

@@ -1,8 +1,9 @@
-//! Writes the planned changes in transactions. Each transaction succeeds only if its keys are unchanged since the plan was made.
+//! Writes the planned changes in transactions. Each transaction succeeds only if its keys are unchanged since
+//! the plan was made.
 //!
-//! The client does not know a node's request size limits. So it first tries all changes as one transaction, provided that they
-//! fit the highest limits that a node can be configured with. Each time the node refuses a transaction as too large, the client
-//! makes the following ones smaller.
+//! The client does not know a node's request size limits. So it first tries all changes as one transaction,
+//! provided that they fit the highest limits that a node can be configured with. Each time the node refuses a
+//! transaction as too large, the client makes the following ones smaller.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -23,13 +24,13 @@ use super::rules::Action;
 use crate::error::Error;
 use crate::progress::key_bar;
 
-/// The restore gives up after this many transactions in a row fail for no visible reason. After a failure, it reads the keys and
-/// leases to find which one has changed. It finds none if, for example, a client has created a key and deleted it again before
-/// that read.
+/// The restore gives up after this many transactions in a row fail for no visible reason. After a failure, it
+/// reads the keys and leases to find which one has changed. It finds none if, for example, a client has
+/// created a key and deleted it again before that read.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
 
-/// The codes of the errors that a smaller transaction may avoid. `cluster_version` is among them, because a cluster at version 1
-/// has fixed size limits.
+/// The codes of the errors that a smaller transaction may avoid. `cluster_version` is among them, because a
+/// cluster at version 1 has fixed size limits.
 const SIZE_CODES: [&str; 7] = [
     "too_many_ops",
     "request_too_large",
@@ -71,14 +72,14 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes all changes of the plan. Returns the first key that was left out because it is too large, if any. If several
-    /// transactions are needed, `on_split` is called before the first.
+    /// Writes all changes of the plan. Returns the first key that was left out because it is too large, if
+    /// any. If several transactions are needed, `on_split` is called before the first.
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            // Stop when all changes are written. Also stop if an undo must fail because a later revision has changed one of its
-            // keys, provided that the undo is a single transaction (it then has no progress bar). Nothing has been written in
-            // that case.
+            // Stop when all changes are written. Also stop if an undo must fail because a later revision has
+            // changed one of its keys, provided that the undo is a single transaction (it then has no
+            // progress bar). Nothing has been written in that case.
             if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
                 self.plan.end_writes()?;
                 return Ok(self.first_too_large);
@@ -93,8 +94,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Takes as many changes as fit into the next transaction, but at least one if any remain. Afterwards, `pending` is empty
-    /// only if no changes remain.
+    /// Takes as many changes as fit into the next transaction, but at least one if any remain. Afterwards,
+    /// `pending` is empty only if no changes remain.
     fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
         let mut batch = Vec::new();
         let mut size = Size::default();
@@ -155,8 +156,8 @@ impl<'a> Writer<'a> {
         Ok(batch.iter().zip(reply.responses()).map(has_changed).collect())
     }
 
-    /// Returns, for each change in `batch`, whether its lease has expired or was revoked. If the restore's rules set
-    /// `lease_ttl_s`, it first grants such leases again.
+    /// Returns, for each change in `batch`, whether its lease has expired or was revoked. If the restore's
+    /// rules set `lease_ttl_s`, it first grants such leases again.
     async fn find_ended(&mut self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         if let Some(ttl_s) = self.plan.rules.lease_ttl_s {
             let leases: BTreeSet<_> = batch.iter().map(|change| change.lease.cast_unsigned()).collect();
@@ -176,8 +177,8 @@ impl<'a> Writer<'a> {
         Ok(ended)
     }
 
-    /// Removes the changes whose entry in `marks` is true from `batch`, and counts them with the outcome `reason`. Returns the
-    /// remaining changes.
+    /// Removes the changes whose entry in `marks` is true from `batch`, and counts them with the outcome
+    /// `reason`. Returns the remaining changes.
     fn leave_out(
         &mut self,
         mut batch: Vec<Change>,
@@ -204,8 +205,8 @@ impl<'a> Writer<'a> {
         self.plan.settle(change, action)
     }
 
-    /// Lowers `limits` after the node has refused a transaction of size `refused` as too large, so that the next transactions
-    /// are smaller.
+    /// Lowers `limits` after the node has refused a transaction of size `refused` as too large, so that the
+    /// next transactions are smaller.
     fn lower_limits(&mut self, refused: Size, error: &ClientError) {
         if !refused.fits(RequestLimits::default()) {
             self.limits = RequestLimits::default();
@@ -217,8 +218,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Whether the cluster refuses this key and value as too large. Sends the put in a transaction whose condition is always false,
-/// so nothing is written.
+/// Whether the cluster refuses this key and value as too large. Sends the put in a transaction whose
+/// condition is always false, so nothing is written.
 pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }: KeyValue) -> bool {
     let change = Change {
         action: Action::Create,

@@ -67,7 +67,8 @@ pub struct SecretArgs {
 #[derive(Debug, Args)]
 #[command(after_help = CONNECT_HELP)]
 pub struct ConnectArgs {
-    /// The ticket printed by `aspen client add`; if the key in --key-file is admitted, any node ticket works too
+    /// The ticket printed by `aspen client add`; if the key in --key-file is admitted, any node ticket works
+    /// too
     #[arg(required_unless_present = "ticket_file")]
     pub ticket: Option<String>,
     /// Read the ticket from a file, which keeps it out of the process list

@@ -12,12 +12,12 @@ use super::home_path;
 
 /// Arguments of `aspen backup`.
 #[derive(Debug, Args)]
-// Refuse `--identity` when taking a new backup. The flag only decrypts, and accepting it could make the user think that the
-// backup is encrypted.
+// Refuse `--identity` when taking a new backup. The flag only decrypts, and accepting it could make the user
+// think that the backup is encrypted.
 #[command(mut_arg("identity", |identity| identity.requires("check").conflicts_with_all(["force", "list", "keep"])))]
 pub struct BackupArgs {
-    /// A file, s3://BUCKET/KEY, or - for standard output. With a final /, it is a directory, and the backup gets a name
-    /// with the time and the cluster ID
+    /// A file, s3://BUCKET/KEY, or - for standard output. With a final /, it is a directory, and the backup
+    /// gets a name with the time and the cluster ID
     pub file: PathBuf,
     /// Overwrite the file if it exists
     #[arg(long, conflicts_with_all = ["check", "list"])]
@@ -38,8 +38,8 @@ pub struct BackupArgs {
     /// With --follow, start a new chain at once. SIGUSR1 does the same to a running command
     #[arg(long, requires = "follow", conflicts_with_all = ["check", "list", "force", "at", "rev"])]
     pub new_chain: bool,
-    /// Once the backup is stored, delete this cluster's older backups in the directory, so that COUNT remain. With
-    /// --follow, it counts chains
+    /// Once the backup is stored, delete this cluster's older backups in the directory, so that COUNT remain.
+    /// With --follow, it counts chains
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["check", "list"], value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
     /// With --keep, also keep the last backup of each of the last DAYS days (in UTC) that have backups
@@ -49,10 +49,12 @@ pub struct BackupArgs {
     /// Back up the keys of this revision
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["check", "list", "keep"], value_parser = value_parser!(u64).range(1..))]
     pub rev: Option<u64>,
-    /// Back up the keys as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    /// Back up the keys as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes
+    /// ago
     #[arg(long, value_name = "TIME", conflicts_with_all = ["check", "list", "keep", "rev"])]
     pub at: Option<super::moment::Moment>,
-    /// The file format: 4 is compressed, and 3 is not. A restore over HTTP needs 3 [default: 4 from cluster version 5 on]
+    /// The file format: 4 is compressed, and 3 is not. A restore over HTTP needs 3 [default: 4 from cluster
+    /// version 5 on]
     #[arg(long, value_name = "NUMBER", value_parser = format(), conflicts_with_all = ["check", "list"])]
     pub format: Option<BackupFormat>,
     /// Encrypt to this age public key; may be repeated
@@ -106,8 +108,8 @@ pub struct S3Args {
     /// Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]
     #[arg(long, value_name = "REGION")]
     pub s3_region: Option<String>,
-    /// File with aws_access_key_id and aws_secret_access_key [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
-    /// AWS_SHARED_CREDENTIALS_FILE, or ~/.aws/credentials]
+    /// File with aws_access_key_id and aws_secret_access_key [default: AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY, AWS_SHARED_CREDENTIALS_FILE, or ~/.aws/credentials]
     #[arg(long, value_name = "FILE", value_parser = home_path())]
     pub s3_credentials_file: Option<PathBuf>,
     /// PEM file with the CA certificates of the S3 store [default: AWS_CA_BUNDLE, or the system's CAs]

@@ -18,7 +18,8 @@ pub struct BenchArgs {
     /// Number of clients, each with one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clients)]
     pub clients: usize,
-    /// Number of connections that the clients share [default: one per client; with --iroh, always one per node]
+    /// Number of connections that the clients share [default: one per client; with --iroh, always one per
+    /// node]
     #[arg(long, value_name = "COUNT", value_parser = clients)]
     pub connections: Option<usize>,
     /// Comma-separated tickets of the nodes to benchmark over iroh instead of HTTP
@@ -45,7 +46,8 @@ pub struct BenchArgs {
     /// Time under load before measuring begins; 0 for none
     #[arg(long, value_name = "TIME", default_value = "2", value_parser = duration::wait_or_zero)]
     pub warmup: Duration,
-    /// Total operations per second; latency then counts from each operation's scheduled start [default: unlimited]
+    /// Total operations per second; latency then counts from each operation's scheduled start [default:
+    /// unlimited]
     #[arg(long, value_name = "OPS", value_parser = rate)]
     pub rate: Option<f64>,
     /// Write every key once before the benchmark; this is the default if the mix has reads

@@ -20,7 +20,8 @@ pub struct UiArgs {
 /// The commands of `aspen upgrade`.
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// End the downgrade window and raise the cluster version now; the previous release cannot be reinstalled afterwards
+    /// End the downgrade window and raise the cluster version now; the previous release cannot be reinstalled
+    /// afterwards
     Finalize,
 }
 
@@ -36,7 +37,8 @@ pub struct ImportArgs {
     /// Import this file of `aspen export` instead, or - for standard input
     #[arg(long, value_name = "FILE", value_parser = super::home_path())]
     pub file: Option<PathBuf>,
-    /// With --file, also write the keys whose values differ, and delete none; by default, only missing keys are added
+    /// With --file, also write the keys whose values differ, and delete none; by default, only missing keys
+    /// are added
     #[arg(long, conflicts_with = "replace")]
     pub overwrite: bool,
     /// Like --overwrite, and also delete the keys of the file's prefix that the file lacks
@@ -71,8 +73,8 @@ pub struct ImportArgs {
     pub source_cert_key: Option<PathBuf>,
 }
 
-/// Parses the address of the etcd to import from. Refuses text that is probably a file name: the path of an existing file, or
-/// any text without a colon, which has neither a scheme nor a port.
+/// Parses the address of the etcd to import from. Refuses text that is probably a file name: the path of an
+/// existing file, or any text without a colon, which has neither a scheme nor a port.
 fn source_address(text: &str) -> Result<Address, String> {
     if !text.contains(':') || Path::new(text).is_file() {
         return Err("it is no URL such as http://old:2379; to import a file, pass it with --file".to_owned());
@@ -115,7 +117,8 @@ pub enum MemberCommand {
     List,
     /// Add a node as a learner (a non-voting member), and wait until it has caught up
     AddLearner {
-        /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data directory
+        /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data
+        /// directory
         ticket: String,
     },
     /// Promote learners to voters
@@ -148,11 +151,13 @@ pub enum MemberCommand {
         /// The node ID or name of the member to remove
         #[arg(value_name = "OLD")]
         old: MemberRef,
-        /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data directory
+        /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data
+        /// directory
         #[arg(long = "with", value_name = "TICKET")]
         ticket: String,
     },
-    /// Transfer leadership to another voter; it moves on within seconds if a voter has a higher leader_priority
+    /// Transfer leadership to another voter; it moves on within seconds if a voter has a higher
+    /// leader_priority
     TransferLeader {
         /// The node ID or name of the new leader [default: the voter with the longest log]
         #[arg(value_name = "MEMBER")]

@@ -38,8 +38,8 @@ pub(super) fn ticket_ttl_s(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses `--full-every`, the interval at which a new backup chain (a full backup and the changes after it) is started. The
-/// maximum is a week, because a chain of that length can already have 200,000 files.
+/// Parses `--full-every`, the interval at which a new backup chain (a full backup and the changes after it)
+/// is started. The maximum is a week, because a chain of that length can already have 200,000 files.
 pub(super) fn chain_length(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(7 * DAY_S);
     let length = parse(text).filter(|length| allowed.contains(length));

@@ -32,7 +32,8 @@ pub struct ExportArgs {
     pub state: StateArgs,
 }
 
-/// Arguments that choose which version of the keys to read: an earlier revision or time, the node's local data, or a backup.
+/// Arguments that choose which version of the keys to read: an earlier revision or time, the node's local
+/// data, or a backup.
 #[derive(Debug, Args)]
 pub struct StateArgs {
     /// Read at this revision
@@ -51,8 +52,8 @@ pub struct StateArgs {
 
 /// Arguments that make a command read from a backup instead of the cluster.
 #[derive(Debug, Args)]
-// Make the decryption and S3 flags require `--backup`. Otherwise, a user who forgot it would read the live cluster's keys, and
-// believe that they came from a backup.
+// Make the decryption and S3 flags require `--backup`. Otherwise, a user who forgot it would read the live
+// cluster's keys, and believe that they came from a backup.
 #[command(group = ArgGroup::new("backup_access").multiple(true).requires("backup")
     .args(["identity", "s3_endpoint", "s3_region", "s3_credentials_file", "s3_ca_cert"]))]
 pub struct OfflineArgs {
@@ -141,7 +142,8 @@ pub struct HistoryArgs {
     /// Start at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
-    /// Start at this time, such as 14:05 (today, in this machine's zone), 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    /// Start at this time, such as 14:05 (today, in this machine's zone), 2026-03-01T12:00:00Z, or 10m for
+    /// ten minutes ago
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = Moment::or_time_of_day)]
     pub since: Option<Moment>,
     /// Stop at this revision (inclusive)
@@ -176,7 +178,8 @@ pub struct WatchArgs {
     /// Start at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
-    /// Keep something up to date: run the command at the start, once after each burst of changes, and after a restore
+    /// Keep something up to date: run the command at the start, once after each burst of changes, and after a
+    /// restore
     #[arg(long, requires = "command", conflicts_with = "from")]
     pub sync: bool,
     /// Also run the command at the start, with ASPEN_EVENT=start and, for one key that exists, its value
@@ -201,7 +204,8 @@ pub struct LockArgs {
     /// TTL of the lock's lease: the lock expires after this time if this machine fails
     #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = lock_ttl_s)]
     pub ttl: u64,
-    /// Exit with 1 and name the holder if the lock is not free within this time, which may be 0 [default: no limit]
+    /// Exit with 1 and name the holder if the lock is not free within this time, which may be 0 [default: no
+    /// limit]
     #[arg(long, value_name = "TIME", value_parser = wait_or_zero)]
     pub wait: Option<Duration>,
     /// The name under which others see this holder, such as the machine's

@@ -26,8 +26,9 @@ impl Moment {
         })
     }
 
-    /// Parses a moment, or a time of day such as `14:05`. That means today in this machine's zone, or in UTC if it
-    /// ends with `Z`. Commands that write do not accept it, because the user may have meant another zone.
+    /// Parses a moment, or a time of day such as `14:05`. That means today in this machine's zone, or in UTC
+    /// if it ends with `Z`. Commands that write do not accept it, because the user may have meant another
+    /// zone.
     pub(super) fn or_time_of_day(text: &str) -> Result<Self, &'static str> {
         let now = Local::now();
         let today = match text.strip_suffix('Z') {
@@ -59,7 +60,8 @@ impl FromStr for Moment {
         }
         match parse_time_ms(text) {
             Some(time_ms) => Ok(Self::At(time_ms)),
-            // The text is a valid time, but has no time zone. Refuse it, because a guessed zone could be wrong by hours.
+            // The text is a valid time, but has no time zone. Refuse it, because a guessed zone could be
+            // wrong by hours.
             None if parse_time_ms(&format!("{text}Z")).is_some() => {
                 Err("the time has no zone: append Z for UTC, or an offset such as +02:00")
             }
@@ -68,11 +70,12 @@ impl FromStr for Moment {
     }
 }
 
-/// The accepted formats with a time zone: RFC 3339 with or without seconds, and the variants that `journalctl` and `git` print.
+/// The accepted formats with a time zone: RFC 3339 with or without seconds, and the variants that
+/// `journalctl` and `git` print.
 const ZONED_FORMATS: [&str; 4] = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"];
 
-/// The accepted formats that are always in UTC: `@` followed by the seconds since 1970, and the timestamps in the names of
-/// backups and of backup chains.
+/// The accepted formats that are always in UTC: `@` followed by the seconds since 1970, and the timestamps in
+/// the names of backups and of backup chains.
 const UTC_FORMATS: [&str; 3] = ["@%s%.f", "%FT%H-%M-%S%.fZ", "%Y%m%dT%H%M%S%3fZ"];
 
 fn parse_time_ms(text: &str) -> Option<u64> {

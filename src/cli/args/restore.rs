@@ -15,9 +15,9 @@ use super::moment::Moment;
 #[command(group = ArgGroup::new("origin").args(["file", "at", "rev"]).multiple(true))]
 #[command(group = ArgGroup::new("start").args(["at", "rev"]))]
 #[command(group = ArgGroup::new("selection").args(["prefix", "key", "pattern"]).multiple(true).requires("origin"))]
-// Put the flags of each mode (restoring selected keys, or writing to a file) in a group, so that the mode's conflicts apply to
-// all of them. `requires` alone is not enough: clap ignores it if the required flag conflicts with a flag that was given. A full
-// restore would then run by mistake.
+// Put the flags of each mode (restoring selected keys, or writing to a file) in a group, so that the mode's
+// conflicts apply to all of them. `requires` alone is not enough: clap ignores it if the required flag
+// conflicts with a flag that was given. A full restore would then run by mistake.
 #[command(group = ArgGroup::new("some_keys").multiple(true).requires("selection")
     .args(["prefix", "key", "pattern", "deleted", "until", "until_rev", "grant_leases", "include_leased"])
     .conflicts_with_all(["users", "bump_revision", "abort"]))]
@@ -25,20 +25,22 @@ use super::moment::Moment;
     .args(["output", "force", "recipient", "recipients_file"])
     .conflicts_with_all(["some_keys", "replace", "dry_run", "diff", "bump_revision", "abort"]))]
 pub struct RestoreArgs {
-    /// The backup or etcd snapshot (a file, s3://BUCKET/KEY, or - for standard input), or the directory of a backup chain
-    /// [default: with --prefix, --key or --match, the cluster's history]
+    /// The backup or etcd snapshot (a file, s3://BUCKET/KEY, or - for standard input), or the directory of a
+    /// backup chain [default: with --prefix, --key or --match, the cluster's history]
     #[arg(required_unless_present_any = ["abort", "prefix", "key", "pattern"])]
     pub file: Option<PathBuf>,
     /// Which keys to restore. A full restore has no selectors.
     #[command(flatten)]
     pub keys: SelectorArgs,
-    /// Restore the state of the history or the chain at this time, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    /// Restore the state of the history or the chain at this time, such as 2026-03-01T12:00:00Z, or 10m for
+    /// ten minutes ago
     #[arg(long, value_name = "TIME")]
     pub at: Option<Moment>,
     /// Restore the state of the history or the chain at this revision
     #[arg(long, value_name = "REVISION", value_parser = value_parser!(u64).range(1..))]
     pub rev: Option<u64>,
-    /// Restore only the selected keys that were deleted after --at or --rev, in the reverse order of the deletions
+    /// Restore only the selected keys that were deleted after --at or --rev, in the reverse order of the
+    /// deletions
     #[arg(long, requires = "start")]
     pub deleted: bool,
     /// With --deleted, ignore the deletions from this second on
@@ -47,13 +49,15 @@ pub struct RestoreArgs {
     /// With --deleted, ignore the deletions after this revision
     #[arg(long, value_name = "REVISION", requires = "deleted")]
     pub until_rev: Option<u64>,
-    /// Also restore the selected keys whose leases have ended, and grant those leases again with this time to live
+    /// Also restore the selected keys whose leases have ended, and grant those leases again with this time to
+    /// live
     #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
     pub grant_leases: Option<u64>,
     /// With --replace, also change the selected keys that have a lease. This can take a lock from its holder
     #[arg(long, requires = "replace")]
     pub include_leased: bool,
-    /// Overwrite and delete existing keys; without this flag, the cluster must be empty, or --prefix only adds missing keys
+    /// Overwrite and delete existing keys; without this flag, the cluster must be empty, or --prefix only
+    /// adds missing keys
     #[arg(long)]
     pub replace: bool,
     /// List the keys that differ, without changing them
@@ -62,10 +66,12 @@ pub struct RestoreArgs {
     /// With --dry-run, also show the values: - marks the cluster's lines, and + those of the source
     #[arg(long, requires = "dry_run")]
     pub diff: bool,
-    /// What to do with the backup's users, roles and clients [default: skip for a backup of this cluster, otherwise add]
+    /// What to do with the backup's users, roles and clients [default: skip for a backup of this cluster,
+    /// otherwise add]
     #[arg(long, value_name = "ACTION")]
     pub users: Option<RestoreUsers>,
-    /// Jump past the revision of an etcd snapshot instead of continuing it; needed if etcd took writes after the snapshot
+    /// Jump past the revision of an etcd snapshot instead of continuing it; needed if etcd took writes after
+    /// the snapshot
     #[arg(long)]
     pub bump_revision: bool,
     /// Discard the data that an interrupted restore has uploaded
@@ -89,8 +95,8 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    /// Returns how much of a backup chain a full restore must read: only keys and leases with `--users skip`, and otherwise
-    /// everything.
+    /// Returns how much of a backup chain a full restore must read: only keys and leases with `--users skip`,
+    /// and otherwise everything.
     pub(crate) fn part(&self) -> Part<'static> {
         if self.users == Some(RestoreUsers::Skip) { Part::Keys(&|_| true) } else { Part::Everything }
     }
@@ -105,7 +111,8 @@ pub struct SelectorArgs {
     /// Like --prefix, for exactly this key
     #[arg(long, value_name = "KEY")]
     pub key: Vec<OsString>,
-    /// Like --prefix, for a pattern in which * matches any text, including /. A final / selects all keys below
+    /// Like --prefix, for a pattern in which * matches any text, including /. A final / selects all keys
+    /// below
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Vec<OsString>,
 }

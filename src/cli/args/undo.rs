@@ -33,10 +33,12 @@ pub struct UndoArgs {
     /// Keep the keys that were written since, and undo the others
     #[arg(long)]
     pub skip_changed: bool,
-    /// Also undo the keys that have or had a live lease. This can take a lock from its holder, or bring back a released one
+    /// Also undo the keys that have or had a live lease. This can take a lock from its holder, or bring back
+    /// a released one
     #[arg(long)]
     pub include_leased: bool,
-    /// Also bring back the keys that had a lease, even released locks, and grant ended leases again with this time to live
+    /// Also bring back the keys that had a lease, even released locks, and grant ended leases again with this
+    /// time to live
     #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
     pub grant_leases: Option<u64>,
     /// List the keys that would change, without changing them

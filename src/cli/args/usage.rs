@@ -8,7 +8,8 @@ use clap::Args;
 /// Arguments of `aspen top`.
 #[derive(Debug, Args)]
 pub struct TopArgs {
-    /// Count only requests for keys with this prefix, which you must be allowed to read [default: all requests]
+    /// Count only requests for keys with this prefix, which you must be allowed to read [default: all
+    /// requests]
     pub prefix: Option<OsString>,
     /// How long to count, up to 20s [default: 2s]
     #[arg(long = "for", value_name = "TIME", value_parser = super::duration::wait)]

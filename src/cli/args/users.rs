@@ -56,11 +56,12 @@ pub struct AccountArgs {
     /// The user's name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub name: String,
-    /// Read the new password from this file of mode 0600, or from standard input for - [default: ask on the terminal]
+    /// Read the new password from this file of mode 0600, or from standard input for - [default: ask on the
+    /// terminal]
     #[arg(long, value_name = "FILE", value_parser = super::home_path())]
     pub new_password_file: Option<PathBuf>,
-    // Catches a password that was typed after the name by mistake. The command refuses it later. If clap refused it, clap's
-    // error message would print the password.
+    // Catches a password that was typed after the name by mistake. The command refuses it later. If clap
+    // refused it, clap's error message would print the password.
     #[arg(hide = true)]
     pub misplaced: Vec<OsString>,
 }

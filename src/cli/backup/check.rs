@@ -1,4 +1,5 @@
-//! `aspen backup --check`: prints what can be restored from a backup, or from the backup chains in a directory.
+//! `aspen backup --check`: prints what can be restored from a backup, or from the backup chains in a
+//! directory.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-//! Warns if other users can read a file with S3 credentials or age secret keys. It only warns, because refusing such a file
-//! would stop scheduled backups.
+//! Warns if other users can read a file with S3 credentials or age secret keys. It only warns, because
+//! refusing such a file would stop scheduled backups.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use aspen_transport::secret_file;
 use crate::args::SourceArgs;
 use crate::output::Terminal;
 
-/// Warns if other users can read one of the secret files in `args`. These are the age identity files and, if `location` is on
-/// S3, the S3 credentials file.
+/// Warns if other users can read one of the secret files in `args`. These are the age identity files and, if
+/// `location` is on S3, the S3 credentials file.
 pub(crate) fn warn_of_exposed_secrets(terminal: &mut Terminal<'_>, location: &Path, args: &SourceArgs) {
     let is_object = matches!(Location::parse(location), Ok(Location::Object { .. }));
     let credentials = s3::credentials_file(&args.access().s3, &s3::of_process).filter(|_| is_object);

@@ -16,8 +16,8 @@ use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 use crate::signals::Interrupts;
 
-/// Default time between two full backups, which `--full-every` overrides. A restore reads one full backup, and then at most this
-/// many seconds' worth of changes.
+/// Default time between two full backups, which `--full-every` overrides. A restore reads one full backup,
+/// and then at most this many seconds' worth of changes.
 const FULL_EVERY_S: u64 = 86_400;
 
 pub(crate) async fn run(
@@ -29,8 +29,8 @@ pub(crate) async fn run(
         return Err(StorageError::FollowWithoutDirectory { path: args.file.clone() }.into());
     }
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
-    // Start an encryption and discard it, only to fail early if the age public keys in `recipients` cannot be used together.
-    // Otherwise, that error would appear only after waiting for the cluster.
+    // Start an encryption and discard it, only to fail early if the age public keys in `recipients` cannot be
+    // used together. Otherwise, that error would appear only after waiting for the cluster.
     Encryption::begin(&recipients)?;
     let terminal = RefCell::new(terminal);
     let settings = Settings {

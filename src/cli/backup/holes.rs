@@ -1,5 +1,5 @@
-//! Formats the holes in backup chains for `--list` and `--check`. A hole is a period that the chains do not cover, so no point
-//! in time within it can be restored.
+//! Formats the holes in backup chains for `--list` and `--check`. A hole is a period that the chains do not
+//! cover, so no point in time within it can be restored.
 
 use aspen_backup::chain::Hole;
 use aspen_backup::error::chain::describe;

@@ -1,5 +1,5 @@
-//! `aspen backup --list`: lists the backups and backup chains in a directory. It goes by the names and sizes of their files, and
-//! does not verify their contents.
+//! `aspen backup --list`: lists the backups and backup chains in a directory. It goes by the names and sizes
+//! of their files, and does not verify their contents.
 
 use aspen_backup::chain::{self, Chain, Hole};
 use aspen_backup::destination::Destination;
@@ -62,8 +62,8 @@ fn chain_to_json(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value
     })
 }
 
-/// Returns the table row for a backup chain. The chain's start time is rounded up and its end time down, so that both printed
-/// times are valid values of `--at`.
+/// Returns the table row for a backup chain. The chain's start time is rounded up and its end time down, so
+/// that both printed times are valid values of `--at`.
 fn chain_row(chain: &Chain, path: String) -> Vec<String> {
     let time = |second: u64| {
         let time = DateTime::from_timestamp(second.cast_signed(), 0).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Sends the operations of `aspen bench --iroh`. They are ordinary HTTP API requests, carried by one iroh tunnel to each node.
+//! Sends the operations of `aspen bench --iroh`. They are ordinary HTTP API requests, carried by one iroh
+//! tunnel to each node.
 
 use std::path::Path;
 
@@ -28,7 +29,8 @@ pub(super) struct IrohSession {
 
 impl IrohTarget {
     pub(super) async fn open(key_file: &Path, tickets: &[NodeTicket]) -> Result<Self, ConnectError> {
-        // Pass an empty path as the directory, because `resolve` ignores the directory if a key file is given.
+        // Pass an empty path as the directory, because `resolve` ignores the directory if a key file is
+        // given.
         let identity = Identity::resolve(Path::new(""), Some(key_file), None)?;
         let nodes: Vec<Peer> = tickets.iter().cloned().map(Peer::from).collect();
         let endpoint = DirectEndpoint::open(identity.secret_key().clone(), nodes.clone()).await;
@@ -37,7 +39,8 @@ impl IrohTarget {
         Ok(Self { endpoint, nodes })
     }
 
-    /// Closes the connections, so that they do not delay the next process that connects with the same secret key.
+    /// Closes the connections, so that they do not delay the next process that connects with the same secret
+    /// key.
     pub(super) async fn close(self) {
         self.endpoint.close().await;
     }

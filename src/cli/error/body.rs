@@ -8,12 +8,13 @@ use super::CliError;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
 
-/// The advice printed for a missing or wrong token. It replaces the node's advice, which mentions an HTTP header instead of the
-/// command's flags.
+/// The advice printed for a missing or wrong token. It replaces the node's advice, which mentions an HTTP
+/// header instead of the command's flags.
 const TOKEN_ACTION: &str =
     "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
 
-/// The advice printed if the token file holds a ticket (the credential for `aspen connect`) instead of a bearer token.
+/// The advice printed if the token file holds a ticket (the credential for `aspen connect`) instead of a
+/// bearer token.
 const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on a member. A client ticket opens a tunnel instead, with `aspen connect --ticket-file FILE`";
 
 /// The advice that is printed with a rejected login or token if the cluster has user authentication enabled.
@@ -273,7 +274,8 @@ impl CliError {
     }
 }
 
-/// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the connection.
+/// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the
+/// connection.
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
     Unreached::of(reason) == Unreached::Refused

@@ -11,8 +11,8 @@ use crate::args::Globals;
 use crate::local_node::error::LocalNodeError;
 
 impl CliError {
-    /// If this error says that the token was refused, checks whether `token_file` holds a ticket instead of a token. If so,
-    /// returns an error that names this mistake.
+    /// If this error says that the token was refused, checks whether `token_file` holds a ticket instead of a
+    /// token. If so, returns an error that names this mistake.
     pub(crate) fn explain_ticket(self, token_file: Option<PathBuf>) -> Self {
         let is_refused = match &self {
             Self::Client(error) => matches!(error.code(), "unauthorized" | "unauthenticated"),
@@ -26,7 +26,8 @@ impl CliError {
         self
     }
 
-    /// If an unusable file of the local node can have caused this error, returns an error that names that file.
+    /// If an unusable file of the local node can have caused this error, returns an error that names that
+    /// file.
     pub(crate) fn explain_local_node(self, globals: &Globals) -> Self {
         let Some(problem) = globals.local_problem() else { return self };
         let lacks_address = matches!(problem, LocalNodeError::Settings { .. });
@@ -45,7 +46,8 @@ impl CliError {
         if is_cause { Self::WithoutLocalFile { problem, source: Box::new(self) } } else { self }
     }
 
-    /// If `aspen init` has reached no node, returns an error whose advice covers nodes that wait for each other.
+    /// If `aspen init` has reached no node, returns an error whose advice covers nodes that wait for each
+    /// other.
     pub(crate) fn explain_init(self) -> Self {
         match &self {
             Self::Client(ClientError::Unreachable { reason, outcome_unknown: None, .. })

@@ -1,4 +1,5 @@
-//! Errors in getting a password from the user, or in checking that password. No error message contains a password.
+//! Errors in getting a password from the user, or in checking that password. No error message contains a
+//! password.
 
 use std::io;
 

@@ -76,8 +76,8 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("version", "", ""),
 ];
 
-/// Commands that users may type although the current `etcdctl` does not have them: commands of its API v2, and likely guesses.
-/// The rows have the same format as in `COMMANDS`.
+/// Commands that users may type although the current `etcdctl` does not have them: commands of its API v2,
+/// and likely guesses. The rows have the same format as in `COMMANDS`.
 const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
     ("ls", "--prefix --recursive -r", ""),
     ("list", "--prefix", ""),
@@ -94,8 +94,8 @@ const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
     ("cluster-health", "", ""),
 ];
 
-/// Command groups of `etcdctl` that `aspen` lacks. If one is typed without a known subcommand, the group's first subcommand is
-/// assumed.
+/// Command groups of `etcdctl` that `aspen` lacks. If one is typed without a known subcommand, the group's
+/// first subcommand is assumed.
 const GROUPS: [&str; 4] = ["alarm", "check", "endpoint", "snapshot"];
 
 /// A command of `etcdctl` with its arguments.
@@ -105,15 +105,15 @@ pub(super) struct Call {
     pub(super) operands: Vec<OsString>,
     /// The words after `--` in a `watch` or `lock` command: a program to run, and its arguments.
     pub(super) program: Vec<OsString>,
-    /// The first flag on the command line that `aspen` can neither translate nor ignore. If there is one, only `etcdctl` can run
-    /// the command.
+    /// The first flag on the command line that `aspen` can neither translate nor ignore. If there is one,
+    /// only `etcdctl` can run the command.
     pub(super) unsupported: Option<&'static str>,
     flags: Vec<(&'static str, Option<OsString>)>,
 }
 
 impl Call {
-    /// Parses `words` as an `etcdctl` command with its flags and operands. Returns `None` if the command or a flag is unknown,
-    /// for example because of a typo.
+    /// Parses `words` as an `etcdctl` command with its flags and operands. Returns `None` if the command or a
+    /// flag is unknown, for example because of a typo.
     pub(super) fn parse(words: &[OsString]) -> Option<Self> {
         let words = if words.first()? == "help" { &words[1..] } else { words };
         let is_typed = |name: &str| {
@@ -150,8 +150,8 @@ impl Call {
             }
         }
         if matches!(name, "user add" | "user passwd") {
-            // An operand after the user's name can only be meant as the password. Drop it, so that the password is not printed
-            // in a suggested command.
+            // An operand after the user's name can only be meant as the password. Drop it, so that the
+            // password is not printed in a suggested command.
             call.operands.truncate(1);
             call.operands.iter_mut().for_each(|user| *user = without_password(user));
         }
@@ -166,7 +166,8 @@ impl Call {
         match (flag, value) {
             ("--new-user-password", _) => {}
             ("--stale", _) => self.flags.push(("--consistency", Some("s".into()))),
-            // `--prefix=app/` mixes the syntaxes of `aspen` and `etcdctl`. Read it as the key `app/` with the Boolean flag `--prefix`.
+            // `--prefix=app/` mixes the syntaxes of `aspen` and `etcdctl`. Read it as the key `app/` with the
+            // Boolean flag `--prefix`.
             ("--prefix", Some(key)) if self.takes_key() && key != "true" && key != "false" => {
                 self.operands.push(key.to_owned());
                 self.flags.push((flag, None));
@@ -196,7 +197,8 @@ impl Call {
         let mut words = Words::of(&self.name.split(' ').collect::<Vec<_>>());
         for (flag, value) in &self.flags {
             words = match value {
-                // `etcdctl` accepts the value of a Boolean flag only as `--flag=value`, and not as a separate word.
+                // `etcdctl` accepts the value of a Boolean flag only as `--flag=value`, and not as a separate
+                // word.
                 Some(value) if value == "true" || value == "false" => {
                     words.then(&[format!("{flag}={}", value.display())])
                 }
@@ -204,8 +206,8 @@ impl Call {
                 None => words.then(&[flag]),
             };
         }
-        // For `put KEY -`, drop the `-`. To `aspen` it means "read the value from standard input", but `etcdctl` would store a
-        // literal hyphen. `etcdctl` reads standard input when no value is given.
+        // For `put KEY -`, drop the `-`. To `aspen` it means "read the value from standard input", but
+        // `etcdctl` would store a literal hyphen. `etcdctl` reads standard input when no value is given.
         let operands = match &self.operands[..] {
             [key, value] if self.name == "put" && value == "-" => std::slice::from_ref(key),
             all => all,
@@ -214,23 +216,24 @@ impl Call {
     }
 }
 
-/// Looks up the flag `name` in `list`, a space-separated flag list from a row of [`COMMANDS`]. Returns the flag's name and
-/// whether it takes a value.
+/// Looks up the flag `name` in `list`, a space-separated flag list from a row of [`COMMANDS`]. Returns the
+/// flag's name and whether it takes a value.
 fn find_flag(list: &'static str, name: &str) -> Option<(&'static str, bool)> {
     let mut flags = list.split_whitespace().map(|flag| (flag.trim_end_matches('='), flag.ends_with('=')));
     flags.find(|(flag, _)| *flag == name)
 }
 
-/// Splits `--name=value` at the first `=` into `--name` and the value, if there is one. A name that is not UTF-8 is returned as
-/// an empty string.
+/// Splits `--name=value` at the first `=` into `--name` and the value, if there is one. A name that is not
+/// UTF-8 is returned as an empty string.
 pub(super) fn split_flag(word: &OsStr) -> (&str, Option<&OsStr>) {
     let mut parts = word.as_bytes().splitn(2, |byte| *byte == b'=');
     let name = str::from_utf8(parts.next().unwrap_or_default()).unwrap_or_default();
     (name, parts.next().map(OsStr::from_bytes))
 }
 
-/// Returns `user` unchanged, or a placeholder if it contains a colon, as in `NAME:PASSWORD`. The text after the colon may be a
-/// password. The text before it is dropped too, because on its own it may name a different user.
+/// Returns `user` unchanged, or a placeholder if it contains a colon, as in `NAME:PASSWORD`. The text after
+/// the colon may be a password. The text before it is dropped too, because on its own it may name a different
+/// user.
 pub(super) fn without_password(user: &OsStr) -> OsString {
     if user.as_bytes().contains(&b':') { "NAME".into() } else { user.to_owned() }
 }

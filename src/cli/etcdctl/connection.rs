@@ -1,5 +1,6 @@
-//! The global flags of `aspen` and `etcdctl`, such as `--addr` and `--endpoints`. Reads them from a rejected command line in
-//! either program's spelling. Then writes them into the `aspen` or `etcdctl` command that is suggested to the user instead.
+//! The global flags of `aspen` and `etcdctl`, such as `--addr` and `--endpoints`. Reads them from a rejected
+//! command line in either program's spelling. Then writes them into the `aspen` or `etcdctl` command that is
+//! suggested to the user instead.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -8,7 +9,8 @@ use super::call::{split_flag, without_password};
 use crate::args::{Cli, Globals};
 use crate::hints::{Reach, Words, quoted};
 
-/// The global flags of `aspen` that take a value, except `--user`, whose value may contain a password and is handled separately.
+/// The global flags of `aspen` that take a value, except `--user`, whose value may contain a password and is
+/// handled separately.
 const OWN: [&str; 8] = [
     "--addr",
     "--cluster-id",
@@ -28,10 +30,11 @@ pub(super) struct Connection {
     json: bool,
     /// Whether the addresses were given as `--endpoints`.
     has_endpoints: bool,
-    /// The global flags on the command line that only `etcdctl` supports, such as `--hex`. If there are any, the user is advised
-    /// to run an `etcdctl` command that includes them.
+    /// The global flags on the command line that only `etcdctl` supports, such as `--hex`. If there are any,
+    /// the user is advised to run an `etcdctl` command that includes them.
     foreign: Words,
-    /// Messages to print for the user: one for each global flag on the command line that `aspen` does not have.
+    /// Messages to print for the user: one for each global flag on the command line that `aspen` does not
+    /// have.
     pub(super) notes: Vec<String>,
 }
 
@@ -111,21 +114,21 @@ impl Connection {
         !self.foreign.as_slice().is_empty()
     }
 
-    /// Builds the `aspen` command line that runs `command` with these global flags. Returns `None` if `aspen` would reject that
-    /// line too.
+    /// Builds the `aspen` command line that runs `command` with these global flags. Returns `None` if `aspen`
+    /// would reject that line too.
     pub(super) fn aspen(&self, command: &Words) -> Option<String> {
         let globals = self.globals()?;
         let flags =
             Words::default().flag("--timeout", self.values.get("--timeout")).switch("--json", self.json);
         let words = flags.then(command.as_slice());
-        // clap returns `--version` and `--help` as errors, although they are valid. Unlike real errors, they are printed to the
-        // standard output.
+        // clap returns `--version` and `--help` as errors, although they are valid. Unlike real errors, they
+        // are printed to the standard output.
         let is_valid = words.parse::<Cli>().err().is_none_or(|error| !error.use_stderr());
         is_valid.then(|| Reach::of(&globals).aspen(&words))
     }
 
-    /// Builds the `etcdctl` command line that runs `command` with these global flags. It always includes `--endpoints`, because
-    /// the default ports of the two programs differ.
+    /// Builds the `etcdctl` command line that runs `command` with these global flags. It always includes
+    /// `--endpoints`, because the default ports of the two programs differ.
     pub(super) fn etcdctl(&self, command: &Words) -> Option<String> {
         let globals = self.globals()?;
         let endpoints: Vec<_> = globals.addresses().iter().map(ToString::to_string).collect();
@@ -138,19 +141,20 @@ impl Connection {
             .flag("--user", globals.user.as_ref())
             .then(self.foreign.as_slice())
             .then(command.as_slice());
-        // If there is a token file and no `--user`, make `etcdctl` log in as root with the token as the password. Pass the token
-        // in an environment variable, because an argument would be visible in the process list.
+        // If there is a token file and no `--user`, make `etcdctl` log in as root with the token as the
+        // password. Pass the token in an environment variable, because an argument would be visible in the
+        // process list.
         let token_file = globals.token_file.filter(|_| globals.user.is_none());
         let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
         Some(format!("{}{words}", user.unwrap_or_default()))
     }
 
-    /// Parses the collected flag values as `aspen`'s global flags, with defaults from environment variables. Returns `None` if
-    /// they are invalid.
+    /// Parses the collected flag values as `aspen`'s global flags, with defaults from environment variables.
+    /// Returns `None` if they are invalid.
     fn globals(&self) -> Option<Globals> {
         let mut values = self.values.clone();
-        // If a certificate flag is given, `etcdctl` uses TLS even for an endpoint without a scheme. Add `https://` to such
-        // endpoints, so that `aspen` does the same.
+        // If a certificate flag is given, `etcdctl` uses TLS even for an endpoint without a scheme. Add
+        // `https://` to such endpoints, so that `aspen` does the same.
         let is_etcdctl_tls =
             self.has_endpoints && ["--ca-cert", "--cert"].iter().any(|flag| values.contains_key(flag));
         if let Some(addresses) = values.get_mut("--addr").filter(|_| is_etcdctl_tls) {
@@ -171,7 +175,8 @@ pub(super) fn only_etcdctl(what: &str) -> String {
     format!("Only etcdctl has {what}, and it works with an Aspen cluster.")
 }
 
-/// Converts a duration such as `500ms` or `2m` to seconds. Anything else stays as it is, and is rejected later.
+/// Converts a duration such as `500ms` or `2m` to seconds. Anything else stays as it is, and is rejected
+/// later.
 fn seconds(text: &OsStr) -> OsString {
     let duration = text.to_str().and_then(crate::args::duration::parse);
     duration.map_or_else(|| text.to_owned(), |duration| duration.as_secs_f64().to_string().into())

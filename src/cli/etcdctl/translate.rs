@@ -1,4 +1,5 @@
-//! Translates each command of `etcdctl` to the command that the user should run instead, with a message that explains the difference.
+//! Translates each command of `etcdctl` to the command that the user should run instead, with a message that
+//! explains the difference.
 
 use std::ffi::OsString;
 
@@ -20,8 +21,8 @@ pub(super) enum Equivalent {
 
 type Translation = Option<(String, Equivalent)>;
 
-/// Translates an `etcdctl` command to a message about the difference and the command to run instead. Returns `None` if the
-/// command is the same in `aspen` and `etcdctl`, or is invalid in both.
+/// Translates an `etcdctl` command to a message about the difference and the command to run instead. Returns
+/// `None` if the command is the same in `aspen` and `etcdctl`, or is invalid in both.
 pub(super) fn translate(call: &Call) -> Translation {
     if let Some(flag) = call.unsupported {
         return etcdctl(&only_etcdctl(flag));
@@ -29,7 +30,8 @@ pub(super) fn translate(call: &Call) -> Translation {
     keys(call).or_else(|| administration(call))
 }
 
-/// Returns a warning if `call` takes a member ID, because `aspen` reads that ID as decimal and `etcdctl` as hexadecimal.
+/// Returns a warning if `call` takes a member ID, because `aspen` reads that ID as decimal and `etcdctl` as
+/// hexadecimal.
 pub(super) fn caution(call: &Call) -> Option<&'static str> {
     matches!(call.name, "member remove" | "member promote" | "move-leader")
         .then_some("Check the member ID: it is decimal in aspen, and hexadecimal in etcdctl.")
@@ -80,9 +82,9 @@ fn keys(call: &Call) -> Translation {
             "`aspen del` deletes one key, or with --prefix all keys that begin with it.",
             Words::of(&["del"]).switch("--prefix", has_prefix).operands(operands),
         ),
-        // The words after the key could be a range end or a program to run. Treat them as a program if `--prefix` is set or
-        // there are several words, because a range end is then impossible. Do the same if the first word begins with `./`, which
-        // is probably a program's path.
+        // The words after the key could be a range end or a program to run. Treat them as a program if
+        // `--prefix` is set or there are several words, because a range end is then impossible. Do the same
+        // if the first word begins with `./`, which is probably a program's path.
         ("watch", [key, program @ ..])
             if call.program.is_empty()
                 && program.first().is_some_and(|name| {
@@ -140,8 +142,8 @@ fn get(call: &Call) -> Translation {
     list("`aspen get` reads one key, and `aspen range` lists several.", bounds, call)
 }
 
-/// Builds the command `aspen range FLAG KEY`, where `flag` is `--prefix` or `--from`. If `key` is missing or empty, the flag is
-/// omitted.
+/// Builds the command `aspen range FLAG KEY`, where `flag` is `--prefix` or `--from`. If `key` is missing or
+/// empty, the flag is omitted.
 fn range(flag: &str, key: Option<&OsString>) -> Words {
     Words::of(&["range"]).flag(flag, key.filter(|key| !key.is_empty()))
 }
@@ -157,8 +159,8 @@ fn with_read_flags(words: Words, call: &Call) -> Words {
     words.flag("--rev", nonzero(call, "--rev")).switch("--stale", is_stale)
 }
 
-/// Returns the value of `flag`, or `None` if the flag is missing or 0. Use this for flags such as `--rev`, where 0 means "not
-/// set" to `etcdctl`.
+/// Returns the value of `flag`, or `None` if the flag is missing or 0. Use this for flags such as `--rev`,
+/// where 0 means "not set" to `etcdctl`.
 fn nonzero(call: &Call, flag: &str) -> Option<OsString> {
     call.value(flag).filter(|value| *value != "0").map(ToOwned::to_owned)
 }

@@ -1,5 +1,5 @@
-//! The first pass of an import. It reads every key of the source etcd before anything is written, and checks that the
-//! destination cluster can store them all.
+//! The first pass of an import. It reads every key of the source etcd before anything is written, and checks
+//! that the destination cluster can store them all.
 
 use aspen_client::KvClient;
 use aspen_model::{KeyValue, KvError, Request, limits};
@@ -14,12 +14,12 @@ use crate::output::readable;
 /// Maximum number of a key's leading bytes that an error message shows.
 const SHOWN_KEY_MAX_BYTES: usize = 80;
 
-/// Factor by which the imported data's size is multiplied to estimate the disk space needed. A member stores the data twice: in
-/// its database, and in its Raft log or snapshot.
+/// Factor by which the imported data's size is multiplied to estimate the disk space needed. A member stores
+/// the data twice: in its database, and in its Raft log or snapshot.
 const COPIES_COUNT: u64 = 2;
 
-/// Reads all keys of the source, and checks that the destination cluster can store them. Fails if a key and its value are too
-/// large, or if a member has too little free disk space.
+/// Reads all keys of the source, and checks that the destination cluster can store them. Fails if a key and
+/// its value are too large, or if a member has too little free disk space.
 pub(super) async fn fits(
     client: &KvClient,
     source: &SourceStore<'_>,
@@ -33,7 +33,8 @@ pub(super) async fn fits(
                 start: readable(&kv.key[..kv.key.len().min(SHOWN_KEY_MAX_BYTES)]),
                 source,
             })?;
-            // The key counts twice, because a member's database stores it once in the index and once with the value.
+            // The key counts twice, because a member's database stores it once in the index and once with the
+            // value.
             bytes += (2 * kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES) as u64;
             largest_bytes = largest_bytes.max(kv.key.len() + kv.value.len());
         }
@@ -56,9 +57,9 @@ fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
     if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }
 
-/// Fails if a member has less than `needed_bytes` of free disk space, not counting the space that it must keep free. Members
-/// that do not respond are skipped, because they take no part in the import. The check is also skipped if the user lacks
-/// permission to read the cluster overview.
+/// Fails if a member has less than `needed_bytes` of free disk space, not counting the space that it must
+/// keep free. Members that do not respond are skipped, because they take no part in the import. The check is
+/// also skipped if the user lacks permission to read the cluster overview.
 async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
     let overview = match client.overview().await {
         Err(error) if crate::catalog::lacks_permission(&error) => return Ok(()),

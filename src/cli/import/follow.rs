@@ -1,5 +1,5 @@
-//! After the initial copy, mirrors the source etcd's key changes and leases to the destination cluster, until the user
-//! interrupts the import.
+//! After the initial copy, mirrors the source etcd's key changes and leases to the destination cluster, until
+//! the user interrupts the import.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,25 +15,29 @@ use super::watch::{Batch, SourceWatch};
 use super::{Interrupts, RENUMBERED, plain};
 use crate::error::CliError;
 
-/// Timeout for copying the remaining changes after the user interrupts the import. The user is told to stop the source's
-/// applications first, so few changes should remain.
+/// Timeout for copying the remaining changes after the user interrupts the import. The user is told to stop
+/// the source's applications first, so few changes should remain.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Signals that arrive within this time after the first interrupt are ignored as duplicates. A later signal aborts the import.
+/// Signals that arrive within this time after the first interrupt are ignored as duplicates. A later signal
+/// aborts the import.
 const SAME_INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval at which the source's leases are listed and compared with their copies in the destination cluster. Polling is needed
-/// because watches do not report leases. Each poll also checks that the source still responds.
+/// Interval at which the source's leases are listed and compared with their copies in the destination
+/// cluster. Polling is needed because watches do not report leases. Each poll also checks that the source
+/// still responds.
 const LEASE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Maximum number of attempts to write leased keys. A write is repeated if a key's lease has expired in the destination cluster.
+/// Maximum number of attempts to write leased keys. A write is repeated if a key's lease has expired in the
+/// destination cluster.
 const ATTEMPTS_MAX_COUNT: usize = 10;
 
 const LEASES_TOO_SHORT: &str = "the copied leases expire faster than their keys can be imported";
 
 /// The way in which the source's changes are written to the destination cluster.
 pub(super) enum Target {
-    /// The initial copy was uploaded as a restore, and each batch of later changes is sent as one more request of that restore.
+    /// The initial copy was uploaded as a restore, and each batch of later changes is sent as one more
+    /// request of that restore.
     Mirror {
         id: RestoreId,
         steps: u64,
@@ -77,20 +81,20 @@ impl<'c> Follower<'c> {
         self.copied - u64::from(self.is_partial)
     }
 
-    /// Copies the source's changes as they arrive. After the first interrupt, copies the remaining changes up to the source's
-    /// current revision, and returns. A second interrupt aborts with an error.
+    /// Copies the source's changes as they arrive. After the first interrupt, copies the remaining changes up
+    /// to the source's current revision, and returns. A second interrupt aborts with an error.
     pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
         let source = self.source;
         let stop = Notify::new();
         source.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
-            // `self.mirror` may be retrying calls to an unavailable source, and does not check `stop` meanwhile. Make those
-            // retries give up sooner.
+            // `self.mirror` may be retrying calls to an unavailable source, and does not check `stop`
+            // meanwhile. Make those retries give up sooner.
             source.fail_fast();
             stop.notify_one();
-            // Only a later, second interrupt aborts the import. Ignore those that follow the first at once, because a launcher
-            // such as `timeout` can deliver one interrupt twice.
+            // Only a later, second interrupt aborts the import. Ignore those that follow the first at once,
+            // because a launcher such as `timeout` can deliver one interrupt twice.
             let first = Instant::now();
             while first.elapsed() < SAME_INTERRUPT_INTERVAL {
                 interrupts.next().await;
@@ -156,10 +160,12 @@ impl<'c> Follower<'c> {
         self.recopy_lost_keys().await
     }
 
-    /// Compares the source's leases with their copies in the destination cluster, and returns the copied leases that have ended
-    /// in the source. With `Target::Mirror`, it also grants in the destination the leases that only the source has.
+    /// Compares the source's leases with their copies in the destination cluster, and returns the copied
+    /// leases that have ended in the source. With `Target::Mirror`, it also grants in the destination the
+    /// leases that only the source has.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
-        // The source may refuse to list its leases. Ignore that here, because the user was already warned during the initial copy.
+        // The source may refuse to list its leases. Ignore that here, because the user was already warned
+        // during the initial copy.
         let listed = self.source.optional(self.source.lease_ids().await)?.ok().map(BTreeSet::from_iter);
         let by_revision = self.source.revision().await?;
         let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
@@ -188,8 +194,8 @@ impl<'c> Follower<'c> {
         self.write(kvs.into_iter().map(|kv| Event { kv: Some(kv), ..Event::default() }).collect()).await
     }
 
-    /// Writes `events` to the destination cluster, after granting there the leases that they need. Tries again if one of those
-    /// leases has expired there meanwhile.
+    /// Writes `events` to the destination cluster, after granting there the leases that they need. Tries
+    /// again if one of those leases has expired there meanwhile.
     async fn write(&mut self, events: Vec<Event>) -> Result<(), CliError> {
         let leases = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.lease.cast_unsigned());
         let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
@@ -223,8 +229,8 @@ impl<'c> Follower<'c> {
         }
     }
 
-    /// Copies keys from the source again if the destination cluster deleted them because their lease was "lost". A lease is lost
-    /// if it ended in the destination although the import did not revoke it.
+    /// Copies keys from the source again if the destination cluster deleted them because their lease was
+    /// "lost". A lease is lost if it ended in the destination although the import did not revoke it.
     pub(super) async fn recopy_lost_keys(&mut self) -> Result<(), CliError> {
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let lost = self.leases.take_lost();
@@ -232,8 +238,9 @@ impl<'c> Follower<'c> {
                 return Ok(());
             }
             for lease in lost {
-                // `lease_keys` returns the lease's current keys, but each is read at the last copied revision. If a key was
-                // attached or detached since then, the watch on the source delivers that change later.
+                // `lease_keys` returns the lease's current keys, but each is read at the last copied
+                // revision. If a key was attached or detached since then, the watch on the source delivers
+                // that change later.
                 for key in self.source.lease_keys(lease).await? {
                     if let Some(kv) = self
                         .source

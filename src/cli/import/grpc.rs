@@ -1,4 +1,5 @@
-//! One gRPC connection to the etcd that is imported (the source). hyper provides HTTP/2, and tonic decodes the responses.
+//! One gRPC connection to the etcd that is imported (the source). hyper provides HTTP/2, and tonic decodes
+//! the responses.
 //!
 //! This module neither retries calls nor limits their time. The caller sets each call's timeout.
 
@@ -20,15 +21,16 @@ use prost::Message;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-/// Maximum size of a response from the source etcd. It is enough for the largest key and value that an Aspen cluster accepts,
-/// and for a list of as many leases as a cluster can hold.
+/// Maximum size of a response from the source etcd. It is enough for the largest key and value that an Aspen
+/// cluster accepts, and for a list of as many leases as a cluster can hold.
 const RESPONSE_MAX_BYTES: usize = 24 * 1024 * 1024;
 
-/// Idle time after which the connection sends an HTTP/2 ping. It must not be below 5 s, because etcd disconnects a client that
-/// pings more often than that.
+/// Idle time after which the connection sends an HTTP/2 ping. It must not be below 5 s, because etcd
+/// disconnects a client that pings more often than that.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Timeout of an HTTP/2 ping. If the source's machine loses power, only this timeout ends a watch that is waiting for events.
+/// Timeout of an HTTP/2 ping. If the source's machine loses power, only this timeout ends a watch that is
+/// waiting for events.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 const GRPC: &str = "application/grpc";
@@ -39,8 +41,8 @@ pub(super) enum Failure {
     /// The source is unreachable or cannot serve the call now. The same call may succeed on a new connection.
     #[error("{0}")]
     Unavailable(String),
-    /// The failure may be temporary or permanent. A source that is shutting down returns such errors, but so does a source or
-    /// proxy that always fails this call.
+    /// The failure may be temporary or permanent. A source that is shutting down returns such errors, but so
+    /// does a source or proxy that always fails this call.
     #[error("{0}")]
     Ambiguous(String),
     #[error("TLS failed: {0}")]
@@ -85,7 +87,8 @@ impl Failure {
         matches!(self, Self::Refused(message) if message.contains("authentication is not enabled"))
     }
 
-    /// Classifies an error from etcd by its text, as etcd's own clients do. Unrecognized text gives `Refused`.
+    /// Classifies an error from etcd by its text, as etcd's own clients do. Unrecognized text gives
+    /// `Refused`.
     pub(super) fn of_message(message: &str) -> Self {
         if message.contains("invalid auth token") || message.contains("auth store is old") {
             Self::StaleToken(message.to_owned())
@@ -130,8 +133,8 @@ pub(super) struct Connection {
 /// The responses of a stream.
 pub(super) struct Responses<M> {
     messages: Streaming<M>,
-    /// Held only to keep the client's half of the gRPC stream open, because etcd's proxy ends a stream once the client closes
-    /// its half.
+    /// Held only to keep the client's half of the gRPC stream open, because etcd's proxy ends a stream once
+    /// the client closes its half.
     _requests: mpsc::Sender<Sent>,
 }
 
@@ -167,7 +170,8 @@ impl Connection {
         response.ok_or_else(|| Failure::Unavailable("its response is empty".to_owned()))
     }
 
-    /// Starts a streaming call of `method`, sends `request` as its only request, and returns the stream of responses.
+    /// Starts a streaming call of `method`, sends `request` as its only request, and returns the stream of
+    /// responses.
     pub(super) async fn stream<M: Message + Default + 'static>(
         &self,
         method: &str,
@@ -185,8 +189,8 @@ impl Connection {
         let mut request = Request::post(format!("{}/etcdserverpb.{method}", self.origin))
             .header(CONTENT_TYPE, GRPC)
             .header(TE, "trailers")
-            // This header tells an etcd member to end a watch if the member loses its leader. Otherwise the watch would stay
-            // open but deliver no events.
+            // This header tells an etcd member to end a watch if the member loses its leader. Otherwise the
+            // watch would stay open but deliver no events.
             .header("hasleader", "true");
         if let Some(token) = &self.token {
             request = request.header("token", token);
@@ -215,9 +219,10 @@ impl Connection {
         Ok(Streaming::new_response(Protobuf(PhantomData), body, head.status, None, Some(RESPONSE_MAX_BYTES)))
     }
 
-    /// Builds the error for a connection that ended without a response. Its message lists the likely causes, which with TLS
-    /// include a refused client certificate. Such a refusal can look like a plain reset: TLS 1.3 refuses a client only after the
-    /// handshake, and the reset can arrive before the TLS alert that gives the reason.
+    /// Builds the error for a connection that ended without a response. Its message lists the likely causes,
+    /// which with TLS include a refused client certificate. Such a refusal can look like a plain reset: TLS
+    /// 1.3 refuses a client only after the handshake, and the reset can arrive before the TLS alert that
+    /// gives the reason.
     fn unanswered(&self, cause: &str) -> Failure {
         let needed =
             if self.origin.starts_with("https:") { "another client certificate" } else { "https://" };
@@ -234,8 +239,8 @@ impl<M> Responses<M> {
     }
 }
 
-/// Creates a gRPC request body that contains `message`, and returns its sender and the body. The body stays open until the
-/// sender is dropped.
+/// Creates a gRPC request body that contains `message`, and returns its sender and the body. The body stays
+/// open until the sender is dropped.
 fn body_with(message: &impl Message) -> (mpsc::Sender<Sent>, mpsc::Receiver<Sent>) {
     let length = u32::try_from(message.encoded_len()).expect("a request has at most two keys");
     let framed = [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat();

@@ -1,8 +1,9 @@
-//! Detects that the source etcd was wiped, restored or replaced while the import was disconnected. The source's changes then
-//! belong to a different history, and must not be mixed with the data that is already copied.
+//! Detects that the source etcd was wiped, restored or replaced while the import was disconnected. The
+//! source's changes then belong to a different history, and must not be mixed with the data that is already
+//! copied.
 //!
-//! Comparing cluster IDs is not enough: etcd derives the ID from its command-line flags, so a wiped or restored etcd usually has
-//! the same one.
+//! Comparing cluster IDs is not enough: etcd derives the ID from its command-line flags, so a wiped or
+//! restored etcd usually has the same one.
 
 use std::cell::{Cell, OnceCell, RefCell};
 
@@ -13,19 +14,20 @@ use super::grpc::{Connection, Failure};
 
 pub(super) const RANGE: &str = "KV/Range";
 
-/// What the import has seen of the source etcd so far. After a reconnect, `verify` uses it to check that the source was not replaced.
+/// What the import has seen of the source etcd so far. After a reconnect, `verify` uses it to check that the
+/// source was not replaced.
 #[derive(Default)]
 pub(super) struct History {
     cluster_id: OnceCell<u64>,
     /// The highest revision that was read.
     revision: Cell<i64>,
-    /// The most recently written key that the import has seen, and a revision at which the key had that value. After a
-    /// reconnect, reading the key at that revision must give the same result.
+    /// The most recently written key that the import has seen, and a revision at which the key had that
+    /// value. After a reconnect, reading the key at that revision must give the same result.
     newest: RefCell<Option<(KeyValue, i64)>>,
 }
 
-/// Builds a linearizable read at `revision` that returns no keys, only a count and the response header. Revision 0 means the
-/// current revision.
+/// Builds a linearizable read at `revision` that returns no keys, only a count and the response header.
+/// Revision 0 means the current revision.
 pub(super) fn probe(revision: i64) -> RangeRequest {
     RangeRequest { revision, count_only: true, ..KeyRange::key(Bytes::from_static(b"\0")).into() }
 }
@@ -36,8 +38,8 @@ impl History {
         self.cluster_id.get().copied()
     }
 
-    /// Records that `kv` was seen in the source at `revision`. Updates the highest revision seen, and keeps `kv` if it is the
-    /// newest put so far. A deleted key, which has version 0, is not kept.
+    /// Records that `kv` was seen in the source at `revision`. Updates the highest revision seen, and keeps
+    /// `kv` if it is the newest put so far. A deleted key, which has version 0, is not kept.
     pub(super) fn record(&self, kv: &KeyValue, revision: i64) {
         self.revision.set(self.revision.get().max(revision));
         let mut newest = self.newest.borrow_mut();
@@ -50,7 +52,8 @@ impl History {
     ///
     /// - The cluster ID must be the same.
     /// - The revision must not have decreased.
-    /// - The newest put that `record` has seen must still be readable at the recorded revision, unless that revision was compacted.
+    /// - The newest put that `record` has seen must still be readable at the recorded revision, unless that
+    ///   revision was compacted.
     pub(super) async fn verify(&self, connection: &Connection) -> Result<(), Failure> {
         let seen = self.revision.get();
         let newest = self.newest.borrow().clone();

@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! While the import runs, it keeps a copied lease alive at least until the original ends in the source. The import renews the
-//! copy, because applications do not until they switch to the destination cluster. If the copy expires anyway, it is recorded as
-//! lost, and its keys are copied again.
+//! While the import runs, it keeps a copied lease alive at least until the original ends in the source. The
+//! import renews the copy, because applications do not until they switch to the destination cluster. If the
+//! copy expires anyway, it is recorded as lost, and its keys are copied again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use crate::error::CliError;
 
-/// Maximum number of concurrent lease renewals or revocations. They run concurrently because thousands of renewals may be due
-/// within a second.
+/// Maximum number of concurrent lease renewals or revocations. They run concurrently because thousands of
+/// renewals may be due within a second.
 const RENEWALS_MAX_COUNT: usize = 64;
 
 /// How many times a lease is renewed within one time to live.
@@ -66,8 +66,8 @@ impl Leases {
         self.state.borrow_mut().leases.insert(lease, Lease { ttl, renew_at });
     }
 
-    /// Grants `lease` in the destination cluster under its ID from the source, and schedules its renewals. The lease starts with
-    /// its full time to live, as it would after a leader change.
+    /// Grants `lease` in the destination cluster under its ID from the source, and schedules its renewals.
+    /// The lease starts with its full time to live, as it would after a leader change.
     pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
         let existed = match client.grant_lease(ttl_s.max(TTL_MIN_S), Some(lease)).await {
             Ok(_) => false,
@@ -99,8 +99,8 @@ impl Leases {
     /// Runs `work`, and renews all leases meanwhile.
     ///
     /// # Errors
-    /// If `work` fails, or if a renewal fails, which also cancels `work`. Finding that a lease has already ended does not count
-    /// as a failed renewal.
+    /// If `work` fails, or if a renewal fails, which also cancels `work`. Finding that a lease has already
+    /// ended does not count as a failed renewal.
     pub(super) async fn renew_during<T>(
         &self,
         client: &KvClient,
@@ -131,8 +131,8 @@ impl Leases {
         .collect()
     }
 
-    /// Renews all leases now. Afterwards, each lease either has its full time to live, or was found to have ended and is
-    /// recorded as lost.
+    /// Renews all leases now. Afterwards, each lease either has its full time to live, or was found to have
+    /// ended and is recorded as lost.
     pub(super) async fn renew_all(&self, client: &KvClient) -> Result<(), ClientError> {
         self.renew_each(client, self.ids()).await
     }
@@ -160,13 +160,14 @@ impl Leases {
         }
     }
 
-    /// Waits until a renewal finds a lease lost: it has ended in the destination cluster, although the import did not revoke it.
+    /// Waits until a renewal finds a lease lost: it has ended in the destination cluster, although the import
+    /// did not revoke it.
     pub(super) async fn some_lost(&self) {
         self.some_lost.notified().await;
     }
 
-    /// Returns and clears the set of lost leases. These have ended in the destination cluster, although the import did not
-    /// revoke them.
+    /// Returns and clears the set of lost leases. These have ended in the destination cluster, although the
+    /// import did not revoke them.
     pub(super) fn take_lost(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.state.borrow_mut().lost)
     }

@@ -1,11 +1,13 @@
 //! Reads all keys of the source etcd at one revision, in pages of a limited size, and shows the progress.
 //!
-//! etcd limits a page by its number of keys, and not by bytes. So the key limit of each request is derived from the size of the
-//! previous page. A page that turns out too large is dropped, and requested again with a lower limit.
+//! etcd limits a page by its number of keys, and not by bytes. So the key limit of each request is derived
+//! from the size of the previous page. A page that turns out too large is dropped, and requested again with a
+//! lower limit.
 //!
-//! For each page, etcd also counts all keys in the requested range. If every range extended to the last key, reading all pages
-//! would take quadratic time. Each range therefore covers only the keys that share a prefix with the range's first key. The
-//! prefix grows by one byte if it matches too many keys, and shrinks by one byte once all matching keys are read.
+//! For each page, etcd also counts all keys in the requested range. If every range extended to the last key,
+//! reading all pages would take quadratic time. Each range therefore covers only the keys that share a prefix
+//! with the range's first key. The prefix grows by one byte if it matches too many keys, and shrinks by one
+//! byte once all matching keys are read.
 
 use aspen_model::{KeyRange, KeyValue, RangeResponse, next_key};
 use bytes::Bytes;
@@ -13,19 +15,20 @@ use bytes::Bytes;
 use super::source::SourceStore;
 use crate::error::CliError;
 
-/// Maximum number of keys in the first page, and in the retry after a page was too large. This many values fit into one
-/// response, even if each has the largest size that etcd allows by default.
+/// Maximum number of keys in the first page, and in the retry after a page was too large. This many values
+/// fit into one response, even if each has the largest size that etcd allows by default.
 const PAGE_FIRST_KEYS: u64 = 8;
 
 /// Most keys in a page. etcd builds the entire page in memory, even if the import then drops it as too large.
 const PAGE_MAX_KEYS: u64 = 1_000;
 
-/// Target size of a page, in bytes of keys and values. The key limit of each request is chosen to approach it.
+/// Target size of a page, in bytes of keys and values. The key limit of each request is chosen to approach
+/// it.
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Limits the width of the key range that a request asks for. If a range has more keys than fit into this many pages, the next
-/// request gets a narrower one. The limit can be several pages, because etcd only counts the keys beyond the page, which is far
-/// cheaper than reading them.
+/// Limits the width of the key range that a request asks for. If a range has more keys than fit into this
+/// many pages, the next request gets a narrower one. The limit can be several pages, because etcd only counts
+/// the keys beyond the page, which is far cheaper than reading them.
 const RANGE_MAX_PAGES: u64 = 16;
 
 pub(super) struct Pages<'o> {
@@ -92,7 +95,8 @@ impl<'o> Pages<'o> {
         }
     }
 
-    /// Chooses the range of the next request, given the `range` just requested and the `page` that it returned.
+    /// Chooses the range of the next request, given the `range` just requested and the `page` that it
+    /// returned.
     fn advance(&mut self, range: KeyRange, page: &RangeResponse) -> Result<(), CliError> {
         if page.more {
             let last = page.kvs.last().filter(|last| last.key >= range.key);
@@ -107,8 +111,8 @@ impl<'o> Pages<'o> {
         Ok(())
     }
 
-    /// Adds `page` to the totals and shows the progress. Also sets the key limit of the next page, from this page's average
-    /// entry size.
+    /// Adds `page` to the totals and shows the progress. Also sets the key limit of the next page, from this
+    /// page's average entry size.
     fn count(&mut self, page: &RangeResponse) {
         let keys = page.kvs.len() as u64;
         let bytes: u64 = page.kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum();

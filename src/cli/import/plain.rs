@@ -1,7 +1,7 @@
-//! Copies the source etcd's changes to the destination cluster with ordinary transactions, which do not keep the source's
-//! revision numbers. This is the fallback if the destination uses the Hiqlite backend or has a member with an older build, or if
-//! the user lacks the permission to restore. The writer remembers every key that it has written, to detect writes by other
-//! clients.
+//! Copies the source etcd's changes to the destination cluster with ordinary transactions, which do not keep
+//! the source's revision numbers. This is the fallback if the destination uses the Hiqlite backend or has a
+//! member with an older build, or if the user lacks the permission to restore. The writer remembers every key
+//! that it has written, to detect writes by other clients.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,13 +15,13 @@ use bytes::Bytes;
 use super::watch::kv;
 use crate::error::CliError;
 
-/// The limits of one transaction: the number of its operations, and the total bytes of its keys and values. A single change that
-/// exceeds the byte limit gets a transaction of its own.
+/// The limits of one transaction: the number of its operations, and the total bytes of its keys and values. A
+/// single change that exceeds the byte limit gets a transaction of its own.
 const WRITE_MAX_OPS: usize = 100;
 const WRITE_MAX_BYTES: usize = 512 * 1024;
 
-/// Writes imported changes with ordinary transactions. It remembers its last write to each key, so that it can detect a change
-/// by another client instead of overwriting it.
+/// Writes imported changes with ordinary transactions. It remembers its last write to each key, so that it
+/// can detect a change by another client instead of overwriting it.
 #[derive(Default)]
 pub(super) struct Writer(HashMap<Bytes, Written>);
 
@@ -34,8 +34,9 @@ struct Written {
 }
 
 impl Writer {
-    /// Applies `events` to the destination cluster, in as many transactions as needed. Fails if another client has changed one
-    /// of the keys. After an error, it is safe to call this again with the same events.
+    /// Applies `events` to the destination cluster, in as many transactions as needed. Fails if another
+    /// client has changed one of the keys. After an error, it is safe to call this again with the same
+    /// events.
     pub(super) async fn write(&mut self, client: &KvClient, mut events: &[Event]) -> Result<(), CliError> {
         while !events.is_empty() {
             let first = events.split_off(..count_for_one_write(events)).expect("it counts these events");
@@ -47,7 +48,8 @@ impl Writer {
             }
             for event in first {
                 let is_permanent = event.r#type() == EventType::Put && kv(event).lease == 0;
-                // Copy the key's bytes, because a clone of `Bytes` would keep the buffer of the source's whole response in memory.
+                // Copy the key's bytes, because a clone of `Bytes` would keep the buffer of the source's
+                // whole response in memory.
                 let key = Bytes::copy_from_slice(&kv(event).key);
                 self.0.insert(key, Written { revision: reply.revision, is_permanent });
             }
@@ -55,8 +57,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Builds a transaction comparison that succeeds if no other client has written `key` since this import last did. The
-    /// comparison also succeeds if the key does not exist, unless the import last put it without a lease.
+    /// Builds a transaction comparison that succeeds if no other client has written `key` since this import
+    /// last did. The comparison also succeeds if the key does not exist, unless the import last put it
+    /// without a lease.
     fn unchanged_by_others(&self, key: &Bytes) -> Compare {
         let Written { revision, is_permanent } = self.0.get(key).copied().unwrap_or_default();
         let (result, operand) =
@@ -65,8 +68,8 @@ impl Writer {
     }
 }
 
-/// Returns how many events from the start of `events` fit into one transaction, and at least 1. A transaction is limited in
-/// operations and bytes, and may change each key only once.
+/// Returns how many events from the start of `events` fit into one transaction, and at least 1. A transaction
+/// is limited in operations and bytes, and may change each key only once.
 fn count_for_one_write(events: &[Event]) -> usize {
     let mut keys = BTreeSet::new();
     let mut bytes = 0;

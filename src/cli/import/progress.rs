@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Minimum interval between progress lines while the import reads all of the source's keys, which can take minutes. Such lines
-/// are printed only if there is no terminal for a progress bar.
+/// Minimum interval between progress lines while the import reads all of the source's keys, which can take
+/// minutes. Such lines are printed only if there is no terminal for a progress bar.
 const PASS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Minimum interval between progress lines while the source's changes are mirrored, which may go on for days.
@@ -33,8 +33,8 @@ impl<'t> Progress<'t> {
         }
     }
 
-    /// Shows the progress of a pass that reads all of the source's keys: `keys` of `total_keys`, and `bytes` so far. `what`
-    /// names the pass, such as "check" or "import".
+    /// Shows the progress of a pass that reads all of the source's keys: `keys` of `total_keys`, and `bytes`
+    /// so far. `what` names the pass, such as "check" or "import".
     pub(super) fn pass(&self, what: &str, keys: u64, total_keys: u64, bytes: u64) {
         let text = format!("{what}: {keys} of {total_keys} keys, {}", ByteSize(bytes));
         let bar = self.show("{bar:24} {msg}, {eta} left", text, PASS_LINE_INTERVAL);

@@ -1,11 +1,12 @@
-//! The client for the import's source: an etcd, or any other server of etcd's gRPC API. The import only reads from the source,
-//! so every call is safe to retry.
+//! The client for the import's source: an etcd, or any other server of etcd's gRPC API. The import only reads
+//! from the source, so every call is safe to retry.
 //!
 //! # Invariants
 //!
-//! - A new connection is used only after it has logged in, and after [`History`] has checked that the source was not wiped,
-//!   restored or replaced.
-//! - If the source has never answered, calls fail instead of waiting for it, because its address or a flag is probably wrong.
+//! - A new connection is used only after it has logged in, and after [`History`] has checked that the source
+//!   was not wiped, restored or replaced.
+//! - If the source has never answered, calls fail instead of waiting for it, because its address or a flag is
+//!   probably wrong.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -32,15 +33,18 @@ use super::progress::Progress;
 use crate::args::{Globals, ImportArgs};
 use crate::error::CliError;
 
-/// Timeout for one attempt at a call to the source, including connecting and logging in. A shorter `--timeout` overrides it.
+/// Timeout for one attempt at a call to the source, including connecting and logging in. A shorter
+/// `--timeout` overrides it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest time to wait for an unavailable source during the initial copy, unless `--timeout` is set. The copy is uploaded as a
-/// restore, and the destination cluster discards a restore that has been idle for twice this time.
+/// Longest time to wait for an unavailable source during the initial copy, unless `--timeout` is set. The
+/// copy is uploaded as a restore, and the destination cluster discards a restore that has been idle for twice
+/// this time.
 const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Longest time to wait for an unavailable source at the end of the import. It is short, because the applications are stopped by
-/// then, waiting to switch to the new cluster. It is still long enough for a leader election in the source.
+/// Longest time to wait for an unavailable source at the end of the import. It is short, because the
+/// applications are stopped by then, waiting to switch to the new cluster. It is still long enough for a
+/// leader election in the source.
 const FINAL_OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause before the source is tried again. It is short compared with the restart of an etcd.
@@ -49,7 +53,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum number of retries of a call to the source that fails in one of these ways:
 ///
 /// - Its login token is rejected, for example after a change to the source's users.
-/// - The connection was set up successfully, but the call gets an error that may be permanent (`Failure::Ambiguous`).
+/// - The connection was set up successfully, but the call gets an error that may be permanent
+///   (`Failure::Ambiguous`).
 const REPETITIONS_MAX_COUNT: usize = 5;
 
 /// Most concurrent lookups of leases.
@@ -68,20 +73,22 @@ pub(super) struct SourceStore<'t> {
     pub(super) url: String,
     /// The user name and password for logging in to the source, if given.
     login: Option<(String, Secret)>,
-    /// The current connection to the source, if any. The mutex is held while connecting, so that concurrent calls share one new
-    /// connection.
+    /// The current connection to the source, if any. The mutex is held while connecting, so that concurrent
+    /// calls share one new connection.
     connection: Mutex<Option<Rc<Connection>>>,
     pub(super) history: History,
     pub(super) progress: Progress<'t>,
     /// The value of `--timeout`, if given.
     timeout: Option<Duration>,
-    /// How long calls wait for an unavailable source. A new value also applies to calls that are already waiting.
+    /// How long calls wait for an unavailable source. A new value also applies to calls that are already
+    /// waiting.
     outage_timeout: Cell<Duration>,
     unavailable_since: Cell<Option<Instant>>,
 }
 
 impl<'t> SourceStore<'t> {
-    /// Creates the client from the command-line flags, and reads the password and TLS files that they name. It does not connect yet.
+    /// Creates the client from the command-line flags, and reads the password and TLS files that they name.
+    /// It does not connect yet.
     pub(super) fn new(
         args: &ImportArgs,
         globals: &Globals,
@@ -128,8 +135,8 @@ impl<'t> SourceStore<'t> {
         CliError::OldStore { url: self.url.clone(), reason, action }
     }
 
-    /// From now on, calls wait indefinitely for an unavailable source, or for `--timeout` if that is set. This is for the
-    /// mirroring phase, which cannot be resumed once it has failed.
+    /// From now on, calls wait indefinitely for an unavailable source, or for `--timeout` if that is set.
+    /// This is for the mirroring phase, which cannot be resumed once it has failed.
     pub(super) fn outlast_outages(&self) {
         self.outage_timeout.set(self.timeout.unwrap_or(Duration::MAX));
     }
@@ -139,9 +146,9 @@ impl<'t> SourceStore<'t> {
         self.outage_timeout.set(self.outage_timeout.get().min(FINAL_OUTAGE_TIMEOUT));
     }
 
-    /// Classifies the result of a call that the import can do without. If the source refused the call, the error is returned as
-    /// `Ok(Err(_))`, so the import can continue. If the source is unavailable, the error is returned as `Err(_)`, which ends the
-    /// import.
+    /// Classifies the result of a call that the import can do without. If the source refused the call, the
+    /// error is returned as `Ok(Err(_))`, so the import can continue. If the source is unavailable, the error
+    /// is returned as `Err(_)`, which ends the import.
     pub(super) fn optional<T>(&self, result: Result<T, CliError>) -> Result<Result<T, CliError>, CliError> {
         if self.unavailable_since.get().is_some() { result.map(Ok) } else { Ok(result) }
     }
@@ -151,14 +158,15 @@ impl<'t> SourceStore<'t> {
             if connection.token.is_some() {
                 return Ok(true);
             }
-            // There is no login token, so ask the source. Authentication may still be enabled, because a client certificate can
-            // identify the user.
+            // There is no login token, so ask the source. Authentication may still be enabled, because a
+            // client certificate can identify the user.
             Ok(connection.call::<AuthStatusResponse>("Auth/AuthStatus", &AuthStatusRequest {}).await?.enabled)
         });
         status.await.unwrap_or_else(|failure| failure.is_permission_denied())
     }
 
-    /// Reads up to `limit` keys from the start of `range`, as of `revision`. Returns `None` if they are too large for one response.
+    /// Reads up to `limit` keys from the start of `range`, as of `revision`. Returns `None` if they are too
+    /// large for one response.
     pub(super) async fn page(
         &self,
         range: KeyRange,
@@ -195,7 +203,8 @@ impl<'t> SourceStore<'t> {
         Ok(listed.leases.iter().map(|lease| lease.id.cast_unsigned()).collect())
     }
 
-    /// Returns the time to live, in seconds, with which `lease` was granted in the source. Returns `None` if the lease has ended.
+    /// Returns the time to live, in seconds, with which `lease` was granted in the source. Returns `None` if
+    /// the lease has ended.
     pub(super) async fn lease_ttl_s(&self, lease: u64) -> Result<Option<u64>, CliError> {
         let lease = self.lease(LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false }).await?;
         Ok((lease.granted_ttl > 0).then_some(lease.granted_ttl.cast_unsigned()))
@@ -275,8 +284,9 @@ impl<'t> SourceStore<'t> {
         }
     }
 
-    /// Sleeps before a call to an unavailable source is retried, and prints a note at the first failure of an outage. Returns
-    /// `failure` instead if the outage has exceeded `outage_timeout`, or if the source has never answered.
+    /// Sleeps before a call to an unavailable source is retried, and prints a note at the first failure of an
+    /// outage. Returns `failure` instead if the outage has exceeded `outage_timeout`, or if the source has
+    /// never answered.
     async fn pause(&self, failure: Failure, began: Instant) -> Result<(), Failure> {
         let since = self.unavailable_since.get().unwrap_or(began);
         let is_new = self.unavailable_since.replace(Some(since)).is_none();
@@ -302,8 +312,8 @@ impl<'t> SourceStore<'t> {
         Ok(current.insert(Rc::new(connection)).clone())
     }
 
-    /// Logs in to the source, and returns the authentication token. Returns `None` if no user was given, or if the source has
-    /// authentication disabled.
+    /// Logs in to the source, and returns the authentication token. Returns `None` if no user was given, or
+    /// if the source has authentication disabled.
     async fn log_in(&self, connection: &Connection) -> Result<Option<String>, Failure> {
         let Some((name, password)) = &self.login else { return Ok(None) };
         let login = AuthenticateRequest { name: name.clone(), password: password.expose().to_owned() };

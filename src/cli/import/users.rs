@@ -28,14 +28,15 @@ impl Users {
         })
     }
 
-    /// Returns the source's users and roles as a catalog for the restore, or an empty catalog if they could not be read. The
-    /// catalog leaves authentication disabled, because the copied users have no passwords and could not log in.
+    /// Returns the source's users and roles as a catalog for the restore, or an empty catalog if they could
+    /// not be read. The catalog leaves authentication disabled, because the copied users have no passwords
+    /// and could not log in.
     pub(super) fn catalog(&self) -> BackupCatalog {
         self.found.as_ref().cloned().unwrap_or_default()
     }
 
-    /// Prints how many of the source's users and roles were copied, and which were skipped. Also prints what the operator must
-    /// still do: set passwords and enable authentication.
+    /// Prints how many of the source's users and roles were copied, and which were skipped. Also prints what
+    /// the operator must still do: set passwords and enable authentication.
     pub(super) fn explain(&self, terminal: &mut Terminal<'_>, report: &RestoreReportForm) {
         if let Err(error) = &self.found {
             terminal.note(&format!("warning: users and roles were not copied: {error}"));
@@ -65,8 +66,8 @@ async fn read(source: &SourceStore<'_>) -> Result<BackupCatalog, CliError> {
         if key_permission.iter().any(|permission| Type::try_from(permission.perm_type).is_err()) {
             return Err(source.failed("a role has a permission of an unknown type"));
         }
-        // Drop permissions with an empty key or an empty range, which grant nothing in etcd. Aspen would read an empty key as
-        // the smallest key, and would refuse an empty range.
+        // Drop permissions with an empty key or an empty range, which grant nothing in etcd. Aspen would read
+        // an empty key as the smallest key, and would refuse an empty range.
         key_permission.retain(|permission| !permission.key.is_empty() && !permission.range().is_empty());
         found.roles.push(Role { name: name.into(), key_permission });
     }

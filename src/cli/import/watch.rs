@@ -1,10 +1,10 @@
-//! Watches all keys of the source etcd, and returns their changes in batches that each fit into one request to the destination
-//! cluster.
+//! Watches all keys of the source etcd, and returns their changes in batches that each fit into one request
+//! to the destination cluster.
 //!
 //! # Invariants
 //!
-//! Each change is returned once and in order, even if the stream breaks between two responses (fragments) that carry the same
-//! revision.
+//! Each change is returned once and in order, even if the stream breaks between two responses (fragments)
+//! that carry the same revision.
 
 use std::collections::VecDeque;
 
@@ -17,18 +17,19 @@ use super::history::{RANGE, probe};
 use super::source::{RETRY_PAUSE, SourceStore};
 use crate::error::CliError;
 
-/// Target size of a batch of changes. A batch ends after the last complete revision that fits. It is larger only if its first
-/// revision alone exceeds this size.
+/// Target size of a batch of changes. A batch ends after the last complete revision that fits. It is larger
+/// only if its first revision alone exceeds this size.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// A revision whose changes exceed this size is split over several batches. After such a split, the destination cluster can no
-/// longer keep the source's revision numbers. Any transaction within etcd's default limits is smaller, and so is a delete of
-/// about 50,000 keys.
+/// A revision whose changes exceed this size is split over several batches. After such a split, the
+/// destination cluster can no longer keep the source's revision numbers. Any transaction within etcd's
+/// default limits is smaller, and so is a delete of about 50,000 keys.
 const REVISION_MAX_BYTES: usize = 6 * 1024 * 1024;
 
 const _: () = assert!(REVISION_MAX_BYTES < limits::REQUEST_CEILING_BYTES);
 
-/// A run of consecutive changes from the source's watch, small enough for one request to the destination cluster.
+/// A run of consecutive changes from the source's watch, small enough for one request to the destination
+/// cluster.
 pub(super) struct Batch {
     pub(super) events: Vec<Event>,
     /// The revision of the last event.
@@ -43,16 +44,18 @@ pub(super) struct SourceWatch {
     received: Received,
 }
 
-/// Buffers the watch events that have arrived but are not in a batch yet. Also tracks where a new watch must resume if the
-/// stream breaks.
+/// Buffers the watch events that have arrived but are not in a batch yet. Also tracks where a new watch must
+/// resume if the stream breaks.
 #[derive(Default)]
 struct Received {
     events: VecDeque<Event>,
-    /// The first revision whose events may not all have arrived. After a reconnect, the new watch starts at this revision.
+    /// The first revision whose events may not all have arrived. After a reconnect, the new watch starts at
+    /// this revision.
     revision: i64,
     /// How many events of `revision` have arrived.
     count: usize,
-    /// After a reconnect, the number of already received events that the new stream has yet to repeat. They are skipped.
+    /// After a reconnect, the number of already received events that the new stream has yet to repeat. They
+    /// are skipped.
     repeated_count: usize,
 }
 
@@ -93,15 +96,16 @@ impl SourceWatch {
     }
 }
 
-/// Opens a watch from `start_revision`, and returns its stream once the source has confirmed that the watch is created.
+/// Opens a watch from `start_revision`, and returns its stream once the source has confirmed that the watch
+/// is created.
 async fn open(source: &SourceStore<'_>, start_revision: i64) -> Result<Responses<WatchResponse>, CliError> {
     let KeyRange { key, range_end } = KeyRange::all();
     let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let opened = source.retry(async |connection: &Connection| {
-        // Fail if the source was compacted at `start_revision`: this read of the preceding revision then returns an error. The
-        // watch alone would not detect that compaction, because older versions of etcd accept a watch from the compacted
-        // revision, but omit that revision's deletions.
+        // Fail if the source was compacted at `start_revision`: this read of the preceding revision then
+        // returns an error. The watch alone would not detect that compaction, because older versions of etcd
+        // accept a watch from the compacted revision, but omit that revision's deletions.
         connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
         let mut responses = connection.stream::<WatchResponse>("Watch/Watch", &request).await?;
         match validate(responses.next().await?)? {
@@ -134,8 +138,8 @@ impl Received {
     }
 
     fn add(&mut self, response: WatchResponse) {
-        // Work out whether this response completes a revision. A response without events never does: it is only a progress
-        // notification, and may arrive between two fragments of one revision.
+        // Work out whether this response completes a revision. A response without events never does: it is
+        // only a progress notification, and may arrive between two fragments of one revision.
         let ends_revision = !response.fragment && !response.events.is_empty();
         let repeated = self.repeated_count.min(response.events.len());
         self.repeated_count -= repeated;
@@ -158,8 +162,8 @@ impl Received {
     }
 }
 
-/// Returns how many of `events` go into the next batch, and whether that batch ends in the middle of a revision. Returns `None`
-/// if more events must arrive first.
+/// Returns how many of `events` go into the next batch, and whether that batch ends in the middle of a
+/// revision. Returns `None` if more events must arrive first.
 fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, bool)> {
     let mut complete_count = 0;
     let mut bytes = 0;

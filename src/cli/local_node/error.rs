@@ -1,4 +1,5 @@
-//! Errors in reading the settings and the secrets of the node on this machine. No error message contains a secret.
+//! Errors in reading the settings and the secrets of the node on this machine. No error message contains a
+//! secret.
 
 use std::path::PathBuf;
 
@@ -27,7 +28,8 @@ pub(crate) enum LocalNodeError {
 }
 
 impl LocalNodeError {
-    /// Returns the advice on this error. `flags` are the flags with which the command needs no file of the node.
+    /// Returns the advice on this error. `flags` are the flags with which the command needs no file of the
+    /// node.
     pub(crate) fn action(&self, flags: &str) -> String {
         let remedy = match self {
             Self::Settings { .. } => "correct that file or its permissions",

@@ -1,4 +1,5 @@
-//! Decides how much of a backup's catalog (its users, roles, clients and leases) is restored, and prints what was left out.
+//! Decides how much of a backup's catalog (its users, roles, clients and leases) is restored, and prints what
+//! was left out.
 //!
 //! # Invariants
 //! Keys that were protected by authentication never become readable without a warning.
@@ -22,7 +23,8 @@ const POSSIBLY_OWN_BACKUP: &str = "warning: users, roles, clients and authentica
 const SKIPPED: &str =
     "users, roles, clients and authentication are unchanged; those of the backup were skipped";
 
-/// Says which parts of a backup's catalog (users, roles, clients and leases) are sent to the cluster, and why the rest is left out.
+/// Says which parts of a backup's catalog (users, roles, clients and leases) are sent to the cluster, and why
+/// the rest is left out.
 #[derive(Default)]
 pub(super) struct Plan {
     sent: BackupCatalog,
@@ -71,13 +73,14 @@ impl Plan {
         self.notes.push(reason);
     }
 
-    /// Returns the catalog to send, or `None` if it is empty. Clusters of any version accept a restore without a
-    /// catalog.
+    /// Returns the catalog to send, or `None` if it is empty. Clusters of any version accept a restore
+    /// without a catalog.
     pub(super) fn catalog(&self) -> Option<&BackupCatalog> {
         (self.sent != BackupCatalog::default()).then_some(&self.sent)
     }
 
-    /// For a dry run, prints what the restore would do to users, roles, clients and authentication, and what it would leave out.
+    /// For a dry run, prints what the restore would do to users, roles, clients and authentication, and what
+    /// it would leave out.
     pub(super) fn predict(&self, terminal: &mut Terminal<'_>) {
         self.notes.iter().for_each(|note| terminal.note(note));
         let BackupCatalog { users, roles, clients, auth_enabled, .. } = &self.sent;
@@ -94,8 +97,8 @@ impl Plan {
         }
     }
 
-    /// After the commit, prints what the restore did to users, roles, clients, authentication and revision numbers, and what it
-    /// left out.
+    /// After the commit, prints what the restore did to users, roles, clients, authentication and revision
+    /// numbers, and what it left out.
     pub(super) fn explain(&self, terminal: &mut Terminal<'_>, report: Option<&RestoreReportForm>) {
         self.notes.iter().for_each(|note| terminal.note(note));
         let Some(report) = report else { return };
@@ -117,7 +120,8 @@ pub(super) fn without_users(BackupCatalog { keeps_revisions, leases, .. }: Backu
     BackupCatalog { keeps_revisions, leases, ..BackupCatalog::default() }
 }
 
-/// Whether the cluster is known to have authentication disabled. Returns false if that cannot be read from the cluster.
+/// Whether the cluster is known to have authentication disabled. Returns false if that cannot be read from
+/// the cluster.
 pub(super) async fn is_open(client: &KvClient) -> bool {
     let catalog = client.backup_catalog(None).await.ok().and_then(|form| form.into_catalog().ok()?);
     catalog.is_some_and(|catalog| !catalog.auth_enabled)
@@ -129,8 +133,9 @@ async fn is_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliErro
     Ok(client.status().await?.cluster_id.is_some_and(|own| own.is_related_to(source)))
 }
 
-/// Whether the backup might have been taken from this cluster, even though the two cluster IDs are unrelated. That is possible
-/// if a recovery gave this cluster an unrelated ID after the backup was made. The audit log is searched for such a recovery.
+/// Whether the backup might have been taken from this cluster, even though the two cluster IDs are unrelated.
+/// That is possible if a recovery gave this cluster an unrelated ID after the backup was made. The audit log
+/// is searched for such a recovery.
 async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
     if origin.cluster_id.is_none() {
         return Ok(false);
@@ -143,8 +148,8 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
     }
 }
 
-/// Whether an audit record shows a recovery, at or after `time_ms`, that gave the cluster a new ID unrelated to its old one.
-/// Recoveries by releases up to 0.1.3 did that.
+/// Whether an audit record shows a recovery, at or after `time_ms`, that gave the cluster a new ID unrelated
+/// to its old one. Recoveries by releases up to 0.1.3 did that.
 fn loses_id_after(record: &AuditRecordForm, time_ms: u64) -> bool {
     record.action == AuditRecord::RECOVER
         && record.detail.ends_with(AuditRecord::UNRELATED_ID_ENDING)

@@ -1,7 +1,8 @@
-//! `aspen restore --dry-run` of an entire backup. It checks for reasons to refuse the restore, such as a missing permission, and
-//! fails with the error that the restore would get.
+//! `aspen restore --dry-run` of an entire backup. It checks for reasons to refuse the restore, such as a
+//! missing permission, and fails with the error that the restore would get.
 //!
-//! The dry run must never begin a restore, because that would discard the upload of any other restore in progress.
+//! The dry run must never begin a restore, because that would discard the upload of any other restore in
+//! progress.
 
 use aspen_backup::reader::BackupReader;
 use aspen_backup::rows::{At, Rows};

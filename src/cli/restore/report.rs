@@ -1,5 +1,5 @@
-//! Prints, as text or JSON, the changes of a command that writes selected keys: `aspen restore` of some keys, `aspen import
-//! --file` or `aspen undo`.
+//! Prints, as text or JSON, the changes of a command that writes selected keys: `aspen restore` of some keys,
+//! `aspen import --file` or `aspen undo`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -17,13 +17,14 @@ use crate::error::CliError;
 use crate::hints::{Reach, Words, quoted};
 use crate::output::{Encoded, Terminal, readable};
 
-/// Returns the two texts for an action: its label beside each key in the list, and its description in the summary.
+/// Returns the two texts for an action: its label beside each key in the list, and its description in the
+/// summary.
 fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
-    // `aspen import --file` gets its own wording. Its input file has no revision, so a key in the cluster cannot be described as
-    // "changed since" the file was exported.
+    // `aspen import --file` gets its own wording. Its input file has no revision, so a key in the cluster
+    // cannot be described as "changed since" the file was exported.
     let is_import = plan.rules.basis == Basis::Export;
-    // Whether the texts must not suggest `--replace`. `aspen undo` has no such flag, and the other commands refuse it if a
-    // selector matches all keys.
+    // Whether the texts must not suggest `--replace`. `aspen undo` has no such flag, and the other commands
+    // refuse it if a selector matches all keys.
     let lacks_replace = plan.rules.is_undo() || plan.selectors.iter().any(Selector::is_blank);
     match action {
         Action::Create if is_import => ("add", "added"),
@@ -52,9 +53,9 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
     }
 }
 
-/// Prints the changes of `plan`, and then a summary. It lists keys that differ between the source and the cluster, and keys that
-/// an undo has skipped, each with its action. JSON output has that list only for a dry run or an undo. Values may be secrets, so
-/// they are shown only with `--diff`.
+/// Prints the changes of `plan`, and then a summary. It lists keys that differ between the source and the
+/// cluster, and keys that an undo has skipped, each with its action. JSON output has that list only for a dry
+/// run or an undo. Values may be secrets, so they are shown only with `--diff`.
 pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     if terminal.is_json() {
         let has_list = plan.rules.is_dry_run || plan.rules.is_undo();
@@ -123,8 +124,8 @@ fn outcome(plan: &Plan) -> String {
     }
 }
 
-/// Formats how many keys an import adds or changes, and how many it deletes, as in "imported 3 keys and deleted 2". `import` and
-/// `delete` are the two verbs, in the tense that the caller needs.
+/// Formats how many keys an import adds or changes, and how many it deletes, as in "imported 3 keys and
+/// deleted 2". `import` and `delete` are the two verbs, in the tense that the caller needs.
 fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
     match (tally.sum(&[Action::Create, Action::Overwrite]), tally.counts[&Action::Delete]) {
         (imported, 0) => format!("{import} {}", key_count(imported)),
@@ -133,8 +134,8 @@ fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
     }
 }
 
-/// Prints advice after the result. For a dry run, it warns if the changes are too large for one atomic write. It also suggests
-/// `aspen undo` commands, such as the one that reverts this command's writes.
+/// Prints advice after the result. For a dry run, it warns if the changes are too large for one atomic write.
+/// It also suggests `aspen undo` commands, such as the one that reverts this command's writes.
 pub(super) fn advise(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -147,7 +148,8 @@ pub(super) fn advise(
     if plan.rules.is_dry_run && !plan.fits_one_write() {
         terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
     }
-    // Suggest no undo for the Hiqlite backend, which keeps no history. Its clusters are recognised by having no cluster ID.
+    // Suggest no undo for the Hiqlite backend, which keeps no history. Its clusters are recognised by having
+    // no cluster ID.
     if client.cluster_id().is_none() {
         return Ok(());
     }
@@ -170,8 +172,9 @@ pub(super) fn advise(
     }
 }
 
-/// Builds the arguments of a suggested `aspen undo REVISIONS` command. They include `selectors` as `--key`, `--prefix` and
-/// `--match` flags. Without these flags, the undo would work only for a user who may read all keys.
+/// Builds the arguments of a suggested `aspen undo REVISIONS` command. They include `selectors` as `--key`,
+/// `--prefix` and `--match` flags. Without these flags, the undo would work only for a user who may read all
+/// keys.
 pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
     let words = Words::of(&["undo", revisions]);
     let flags = selectors.iter().map(|selector| match selector {
@@ -179,8 +182,9 @@ pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
         Selector::Prefix(prefix) => ("--prefix", OsStr::from_bytes(prefix)),
         Selector::Pattern(pattern) => ("--match", OsStr::from_bytes(pattern)),
     });
-    // Omit all selectors in two cases. If one matches all keys, `aspen undo` would refuse it. If one cannot be printed, it would
-    // become a placeholder, and the pasted undo would silently miss that selector's keys.
+    // Omit all selectors in two cases. If one matches all keys, `aspen undo` would refuse it. If one cannot
+    // be printed, it would become a placeholder, and the pasted undo would silently miss that selector's
+    // keys.
     if selectors.iter().any(Selector::is_blank) || flags.clone().any(|(_, text)| quoted(text) == PLACEHOLDER)
     {
         return words;
@@ -200,7 +204,8 @@ pub(super) fn several_writes(plan: &Plan) -> String {
     )
 }
 
-/// Builds the error for a command that failed while it was writing. The error says how many of the planned changes were made.
+/// Builds the error for a command that failed while it was writing. The error says how many of the planned
+/// changes were made.
 pub(super) fn failure(plan: &Plan, cause: CliError) -> CliError {
     CliError::PartlyRestored {
         command: command(plan),

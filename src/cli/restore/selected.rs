@@ -1,5 +1,6 @@
-//! `aspen restore` of selected keys, and `aspen import --file`. This module opens two sets of keys: the keys to restore or
-//! import, and the cluster's current keys. [`aspen_backup::undo`] then compares the two sets to find the changes to write.
+//! `aspen restore` of selected keys, and `aspen import --file`. This module opens two sets of keys: the keys
+//! to restore or import, and the cluster's current keys. [`aspen_backup::undo`] then compares the two sets to
+//! find the changes to write.
 
 use std::path::Path;
 
@@ -23,8 +24,8 @@ use crate::signals::Interrupts;
 use crate::stored::{Stored, warn_of_conversion};
 use crate::{kv, past};
 
-/// Restores the selected keys from the backup or backup chain `stored`. If that is `None`, they are restored from the cluster's
-/// own history.
+/// Restores the selected keys from the backup or backup chain `stored`. If that is `None`, they are restored
+/// from the cluster's own history.
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -46,8 +47,9 @@ pub(super) async fn run(
         ..Rules::of(basis)
     };
     let selection = select(args.keys.selectors(), rules)?;
-    // Start reading the cluster's current keys before opening the backup, which can take minutes for a backup chain or a
-    // snapshot. The restore never overwrites what clients write after this read, so an early read protects more of their writes.
+    // Start reading the cluster's current keys before opening the backup, which can take minutes for a backup
+    // chain or a snapshot. The restore never overwrites what clients write after this read, so an early read
+    // protects more of their writes.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
         Some(stored) => open_stored(client, terminal, &stored, &selection, args).await?,
@@ -55,9 +57,9 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
-    // If a backup of this cluster was opened with `--at` or `--rev`, restore by the same rules as from the cluster's own
-    // history. Such a backup is always a backup chain. Like the history, a chain proves which keys did not exist at the chosen
-    // time or revision.
+    // If a backup of this cluster was opened with `--at` or `--rev`, restore by the same rules as from the
+    // cluster's own history. Such a backup is always a backup chain. Like the history, a chain proves which
+    // keys did not exist at the chosen time or revision.
     let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;
@@ -100,8 +102,8 @@ pub(crate) async fn import(
 }
 
 fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
-    // Refuse `--replace` with a selector that matches all keys. An empty prefix may come from an unset shell variable, and would
-    // revert the whole store.
+    // Refuse `--replace` with a selector that matches all keys. An empty prefix may come from an unset shell
+    // variable, and would revert the whole store.
     if rules.replaces && selectors.iter().any(Selector::is_blank) {
         return Err(CliError::ReplaceOfEmptyPrefix);
     }
@@ -161,8 +163,9 @@ async fn open_history<'c>(
     Ok(deletions.into_rows(start).await?)
 }
 
-/// Prints the `--rev` and `--until-rev` flags with which the user can repeat this restore for the same deleted keys. Repeating
-/// it with a relative time, such as `--at 10m`, would cover a later period, and so restore other keys.
+/// Prints the `--rev` and `--until-rev` flags with which the user can repeat this restore for the same
+/// deleted keys. Repeating it with a relative time, such as `--at 10m`, would cover a later period, and so
+/// restore other keys.
 fn note_window(terminal: &mut Terminal<'_>, start: Revision, end: Revision) {
     terminal.note(&format!("to repeat this for the same deletions, pass --rev {start} --until-rev {end}"));
 }
@@ -181,8 +184,8 @@ fn explain_compaction(error: impl Into<CliError>) -> CliError {
     }
 }
 
-/// Writes the changes of `plan` to the cluster, and prints a report of them. A dry run only prints the report. If writing fails
-/// partway, the error says how many changes were made.
+/// Writes the changes of `plan` to the cluster, and prints a report of them. A dry run only prints the
+/// report. If writing fails partway, the error says how many changes were made.
 pub(crate) async fn carry_out(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -199,7 +202,8 @@ pub(crate) async fn carry_out(
         ));
     }
     let too_large = if rules.is_dry_run { None } else { write(client, terminal, plan).await? };
-    // Return a printing error only after the other errors, so that a closed pipe does not hide a failure of the writes.
+    // Return a printing error only after the other errors, so that a closed pipe does not hide a failure of
+    // the writes.
     let printed = report::print(terminal, plan)
         .and_then(|()| report::advise(client, terminal, reach, plan))
         .and_then(|()| terminal.flush());
@@ -212,8 +216,8 @@ pub(crate) async fn carry_out(
         (None, Some(key)) if tally.writes == 0 => Err(CliError::ChangedSince { count, key }),
         (None, Some(key)) => Err(CliError::ChangedMeanwhile { count, key }),
         _ if rules.is_dry_run => printed.map(|()| Exit::Done),
-        // A conflict means that a client wrote the key while this command ran, so the key was kept. That is a failure only with
-        // `--replace` or `--overwrite`. Without them, existing keys are kept anyway.
+        // A conflict means that a client wrote the key while this command ran, so the key was kept. That is a
+        // failure only with `--replace` or `--overwrite`. Without them, existing keys are kept anyway.
         _ if (rules.replaces || rules.overwrites) && tally.counts[&Action::Conflict] > 0 => {
             Ok(Exit::NotFound)
         }
@@ -221,7 +225,8 @@ pub(crate) async fn carry_out(
     }
 }
 
-/// Writes the changes of `plan` to the cluster. Keys that are too large for one write are skipped, and the first such key is returned.
+/// Writes the changes of `plan` to the cluster. Keys that are too large for one write are skipped, and the
+/// first such key is returned.
 async fn write(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

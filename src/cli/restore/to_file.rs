@@ -1,5 +1,5 @@
-//! `aspen restore --output`: converts a backup chain (a full backup plus files of later changes) into an ordinary backup, as of
-//! one point in time. It contacts no cluster.
+//! `aspen restore --output`: converts a backup chain (a full backup plus files of later changes) into an
+//! ordinary backup, as of one point in time. It contacts no cluster.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Tab completion for the interactive shell. Commands and flags come from the clap definition, and keys are read from the cluster.
+//! Tab completion for the interactive shell. Commands and flags come from the clap definition, and keys are
+//! read from the cluster.
 
 use std::ffi::OsString;
 
@@ -32,8 +33,8 @@ impl Completer for Completion<'_> {
                 .map(|name| Pair { replacement: format!("{name} "), display: name })
                 .collect(),
             Expected::Key => {
-                // Create a new client for each completion, because the async runtime does not run between two presses of Tab,
-                // and so cannot keep connections alive.
+                // Create a new client for each completion, because the async runtime does not run between two
+                // presses of Tab, and so cannot keep connections alive.
                 let client = client_of(self.globals, self.known.clone());
                 let level = client.map(|client| self.runtime.block_on(keys::list(&client, &word)));
                 key_candidates(&level.unwrap_or_default(), &word)
@@ -56,8 +57,8 @@ enum Expected {
     OneOf(Vec<String>),
 }
 
-/// Decides how to complete `word`, the partly typed word at the cursor, given the words `before` it. The result is either "a key
-/// of the store", or the commands, flags or values that begin with `word`.
+/// Decides how to complete `word`, the partly typed word at the cursor, given the words `before` it. The
+/// result is either "a key of the store", or the commands, flags or values that begin with `word`.
 fn expected(before: &[OsString], word: &[u8]) -> Expected {
     let mut root = definition();
     root.build();
@@ -105,8 +106,8 @@ fn takes_key(argument: &Arg) -> bool {
 
 fn key_candidates(level: &Level, prefix: &[u8]) -> Vec<Pair> {
     let directory = &prefix[..prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)];
-    // Leave out keys that cannot be passed as an argument. No argument can hold a zero byte, and a key such as `--all` would be
-    // taken for a flag.
+    // Leave out keys that cannot be passed as an argument. No argument can hold a zero byte, and a key such
+    // as `--all` would be taken for a flag.
     let usable = level.names.iter().filter(|name| !name.contains(&0) && !name.starts_with(b"-"));
     let mut candidates: Vec<_> = usable
         .map(|name| Pair {
@@ -115,8 +116,8 @@ fn key_candidates(level: &Level, prefix: &[u8]) -> Vec<Pair> {
         })
         .collect();
     if !level.is_complete && !candidates.is_empty() {
-        // Show that the list is incomplete. This extra entry also keeps the line editor from inserting the common prefix of the
-        // listed keys, which the unlisted keys may not share.
+        // Show that the list is incomplete. This extra entry also keeps the line editor from inserting the
+        // common prefix of the listed keys, which the unlisted keys may not share.
         candidates.push(Pair { display: "(and more)".to_owned(), replacement: escape(prefix) });
     }
     candidates

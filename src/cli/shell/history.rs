@@ -1,5 +1,5 @@
-//! The shell's history file. Only its owner can read it. A line is not saved if a join ticket, a client's token or a password
-//! argument is detected in it.
+//! The shell's history file. Only its owner can read it. A line is not saved if a join ticket, a client's
+//! token or a password argument is detected in it.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -11,11 +11,12 @@ use rustyline::history::{FileHistory, History};
 
 use crate::output::Terminal;
 
-/// Maximum number of lines in the shell's history. That covers weeks of use, and keeps the file quick to read at startup.
+/// Maximum number of lines in the shell's history. That covers weeks of use, and keeps the file quick to read
+/// at startup.
 pub(super) const LINES_MAX_COUNT: usize = 1_000;
 
-/// The path of the shell's history file. It is `None` if there is no home directory or a file access has failed, and the history
-/// is then kept only in memory.
+/// The path of the shell's history file. It is `None` if there is no home directory or a file access has
+/// failed, and the history is then kept only in memory.
 pub(super) struct HistoryFile(Option<PathBuf>);
 
 impl HistoryFile {
@@ -29,8 +30,9 @@ impl HistoryFile {
         file
     }
 
-    /// Adds `text` to the history, unless it may contain a secret or a line of it begins with whitespace. The file is appended
-    /// to at once, so that closing the terminal loses nothing. The line editor locks the file and sets its mode to 0600.
+    /// Adds `text` to the history, unless it may contain a secret or a line of it begins with whitespace. The
+    /// file is appended to at once, so that closing the terminal loses nothing. The line editor locks the
+    /// file and sets its mode to 0600.
     pub(super) fn add(&mut self, history: &mut FileHistory, text: &str, terminal: &mut Terminal<'_>) {
         if !is_private(text) && history.add(text.trim_end_matches('\n')).unwrap_or(false) {
             self.access(terminal, |path| history.append(path));
@@ -54,8 +56,8 @@ fn is_private(text: &str) -> bool {
         || text.lines().any(has_password)
 }
 
-/// Whether a typed line contains a password as an argument. `aspen` refuses such a command, but the line must still stay out of
-/// the history.
+/// Whether a typed line contains a password as an argument. `aspen` refuses such a command, but the line must
+/// still stay out of the history.
 fn has_password(line: &str) -> bool {
     let words: Vec<_> = line.split([' ', '=']).filter(|word| !word.is_empty()).collect();
     (0..words.len()).any(|at| match &words[at..] {

@@ -13,15 +13,15 @@ use tokio::time::{Instant, timeout_at};
 /// Maximum number of names in a listing for Tab completion. More would not fit on a screen.
 const NAMES_MAX_COUNT: usize = 90;
 
-/// Maximum number of keys per range request. Larger pages would gain little, because most keys of a page may be in the same
-/// directory, and so yield only one name.
+/// Maximum number of keys per range request. Larger pages would gain little, because most keys of a page may
+/// be in the same directory, and so yield only one name.
 const PAGE_KEYS: i64 = 100;
 
 /// Timeout of a listing. It is short, because the shell does not respond to the keyboard meanwhile.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One level of the keys under a prefix, like a directory listing. Each key is cut after the first `/` that follows the prefix:
-/// under `a/`, the key `a/b/c` is listed as `a/b/`.
+/// One level of the keys under a prefix, like a directory listing. Each key is cut after the first `/` that
+/// follows the prefix: under `a/`, the key `a/b/c` is listed as `a/b/`.
 #[derive(Default)]
 pub(super) struct Level {
     pub(super) names: Vec<Bytes>,

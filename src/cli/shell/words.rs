@@ -1,10 +1,11 @@
 //! Splits text typed in the interactive shell into words, and escapes keys so that they can be typed there.
 //!
-//! Quotes and backslashes work as in a POSIX shell. In addition, `\n`, `\r`, `\t` and `\xNN` denote bytes, both outside quotes
-//! and, as in bash, inside `$'…'`. Pipes, redirections and variables are refused, so that a pasted `put k "$X"` does not store
-//! the literal text `$X`.
+//! Quotes and backslashes work as in a POSIX shell. In addition, `\n`, `\r`, `\t` and `\xNN` denote bytes,
+//! both outside quotes and, as in bash, inside `$'…'`. Pipes, redirections and variables are refused, so that
+//! a pasted `put k "$X"` does not store the literal text `$X`.
 //!
-//! The `shlex` crate is not used, because it supports neither these escapes nor finding the start of an unfinished word.
+//! The `shlex` crate is not used, because it supports neither these escapes nor finding the start of an
+//! unfinished word.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -15,15 +16,16 @@ use aspen_client::printable::needs_escape;
 
 use crate::error::CliError;
 
-/// Typed text, split into commands and words. The last word may be unfinished, as it is during Tab completion.
+/// Typed text, split into commands and words. The last word may be unfinished, as it is during Tab
+/// completion.
 #[derive(Default)]
 pub(super) struct Typed {
     /// The commands of earlier lines, if several were pasted.
     commands: Vec<Vec<OsString>>,
     /// The finished words of the last line.
     pub(super) words: Vec<OsString>,
-    /// The possibly unfinished word at the end of the text: the byte offset at which it starts, and its unescaped bytes. `None`
-    /// if the text ends between words.
+    /// The possibly unfinished word at the end of the text: the byte offset at which it starts, and its
+    /// unescaped bytes. `None` if the text ends between words.
     pub(super) last: Option<(usize, Vec<u8>)>,
     mistake: Option<&'static str>,
 }
@@ -83,7 +85,8 @@ impl Typed {
     }
 
     fn end_word(&mut self) {
-        // Drop `aspen` if it is the first word, because commands that are copied from documents and error messages begin with it.
+        // Drop `aspen` if it is the first word, because commands that are copied from documents and error
+        // messages begin with it.
         let word = self.last.take().filter(|(_, word)| !self.words.is_empty() || word != b"aspen");
         self.words.extend(word.map(|(_, word)| OsString::from_vec(word)));
     }
@@ -107,15 +110,16 @@ fn unescape(rest: &mut &[u8]) -> Option<u8> {
     }
 }
 
-/// Splits `text` into commands, one per non-empty line, and each command into words. Fails on invalid quoting or unsupported
-/// shell syntax.
+/// Splits `text` into commands, one per non-empty line, and each command into words. Fails on invalid quoting
+/// or unsupported shell syntax.
 pub(super) fn commands(text: &str) -> Result<Vec<Vec<OsString>>, CliError> {
     let mut typed = Typed::scan(text);
     typed.end_command();
     typed.mistake.map_or(Ok(typed.commands), |mistake| Err(CliError::Quoting { mistake }))
 }
 
-/// Escapes `bytes` so that the interactive shell reads them back as a single word. The result contains no control characters.
+/// Escapes `bytes` so that the interactive shell reads them back as a single word. The result contains no
+/// control characters.
 pub(super) fn escape(bytes: &[u8]) -> String {
     let mut word = String::new();
     for chunk in bytes.utf8_chunks() {

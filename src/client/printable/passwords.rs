@@ -2,32 +2,33 @@
 //!
 //! This module uses no URL parser, because error messages often quote addresses that a parser has rejected.
 //!
-//! Within a message, a password with spaces or commas cannot be distinguished from the surrounding text. So code that prints a
-//! message about an input value passes both the message and the value to [`without_passwords_of`].
+//! Within a message, a password with spaces or commas cannot be distinguished from the surrounding text. So
+//! code that prints a message about an input value passes both the message and the value to
+//! [`without_passwords_of`].
 
 use std::ops::Range;
 
-/// Maximum number of colons examined when searching an address for the start of its password. The limit keeps the search time
-/// linear. It is generous: a list of 16 IPv6 addresses has 128 colons.
+/// Maximum number of colons examined when searching an address for the start of its password. The limit keeps
+/// the search time linear. It is generous: a list of 16 IPv6 addresses has 128 colons.
 const COLONS_MAX_COUNT: usize = 256;
 
 const SCHEMES: [&str; 4] = ["http", "https", "s3", "unix"];
 
-/// Replaces the password of each address in `message` with `***`. Text such as `user:ann@example.com` is left unchanged, because
-/// it may be a key of the store.
+/// Replaces the password of each address in `message` with `***`. Text such as `user:ann@example.com` is left
+/// unchanged, because it may be a key of the store.
 pub fn without_passwords(message: &str) -> String {
     let words = message.split_inclusive(char::is_whitespace).flat_map(urls);
     words.map(|word| hide(word, password_in_word(word).or_else(|| truncated_password(word)))).collect()
 }
 
-/// Replaces the passwords in `address` with `***`. The input is known to be an address or a list of addresses, so ambiguous text
-/// is hidden too.
+/// Replaces the passwords in `address` with `***`. The input is known to be an address or a list of
+/// addresses, so ambiguous text is hidden too.
 pub fn address_without_password(address: &str) -> String {
     urls(address).map(|url| hide(url, password(url))).collect()
 }
 
-/// Finds the passwords in `given`, which is an address or a list of addresses, and hides them in `message`. This works even if
-/// `message` quotes `given` in escaped form or only in part.
+/// Finds the passwords in `given`, which is an address or a list of addresses, and hides them in `message`.
+/// This works even if `message` quotes `given` in escaped form or only in part.
 pub fn without_passwords_of(message: &str, given: &str) -> String {
     let mut message = message.to_owned();
     for url in urls(given) {
@@ -40,8 +41,8 @@ pub fn without_passwords_of(message: &str, given: &str) -> String {
     message
 }
 
-/// Applies [`without_passwords_of`] to `message` for each address among this process's command-line arguments. An argument such
-/// as `user:ann@example.com` is not hidden, because it may be a key of the store.
+/// Applies [`without_passwords_of`] to `message` for each address among this process's command-line
+/// arguments. An argument such as `user:ann@example.com` is not hidden, because it may be a key of the store.
 pub fn without_passwords_of_arguments(message: &str) -> String {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let is_address = |argument: &String| argument.contains("://") || password_in_word(argument).is_some();
@@ -50,8 +51,8 @@ pub fn without_passwords_of_arguments(message: &str) -> String {
         .fold(message.to_owned(), |message, given| without_passwords_of(&message, &given))
 }
 
-/// Hides the fragments of one password in `message`. `forms` holds the password's plain and escaped spellings. These fragments
-/// are hidden:
+/// Hides the fragments of one password in `message`. `forms` holds the password's plain and escaped
+/// spellings. These fragments are hidden:
 ///
 /// - the start of the password, where it comes right after `user`;
 /// - the end of the password, where it comes right before an `@`;
@@ -86,7 +87,8 @@ fn hide_parts(message: &str, user: &str, forms: &[&str]) -> String {
     shown
 }
 
-/// Splits a list of addresses at each comma that is followed by a URL. Any other comma may belong to a password.
+/// Splits a list of addresses at each comma that is followed by a URL. Any other comma may belong to a
+/// password.
 fn urls(list: &str) -> impl Iterator<Item = &str> {
     let begins_url = move |&at: &usize| {
         let next = list[at..].trim_start_matches([' ', '"']);
@@ -100,8 +102,8 @@ fn hide(text: &str, password: Option<Range<usize>>) -> String {
     password.map_or_else(|| text.to_owned(), |at| format!("{}***{}", &text[..at.start], &text[at.end..]))
 }
 
-/// Returns the byte range of the password in `word`, if the word looks like an address. A word looks like an address if a port
-/// follows its `@`, or if it is a URL whose `@` comes before the path.
+/// Returns the byte range of the password in `word`, if the word looks like an address. A word looks like an
+/// address if a port follows its `@`, or if it is a URL whose `@` comes before the path.
 fn password_in_word(word: &str) -> Option<Range<usize>> {
     let found = password(word)?;
     let has_port = word[found.end..].split(':').skip(1).any(|rest| after_port(rest).is_some());
@@ -126,8 +128,8 @@ fn is_hiqlite_ticket(text: &str) -> bool {
         .is_some_and(|(before, rest)| !before.contains("://") && rest.matches('@').count() > 1)
 }
 
-/// Whether the colon between `before` and `after` can separate a user name from a password. It cannot if it belongs to a URL
-/// scheme or an IPv6 address, or if `after` is empty.
+/// Whether the colon between `before` and `after` can separate a user name from a password. It cannot if it
+/// belongs to a URL scheme or an IPv6 address, or if `after` is empty.
 fn separates_credentials(before: &str, after: &str) -> bool {
     let is_of_ipv6 = |character: char| character.is_ascii_hexdigit() || character == ':';
     let is_in_ipv6 = before.trim_end_matches(is_of_ipv6).ends_with('[')
@@ -138,8 +140,8 @@ fn separates_credentials(before: &str, after: &str) -> bool {
     !(after.is_empty() || is_scheme || is_in_ipv6)
 }
 
-/// Returns the byte range of the password in a quoted URL that was cut off before its `@`, such as `"http://user:pass"`. That
-/// happens when a URL is shortened, or split at a comma.
+/// Returns the byte range of the password in a quoted URL that was cut off before its `@`, such as
+/// `"http://user:pass"`. That happens when a URL is shortened, or split at a comma.
 fn truncated_password(word: &str) -> Option<Range<usize>> {
     let authority = word.find("://")? + "://".len();
     let end = authority + word[authority..].find(['\'', '"', '\\'])?;

@@ -1,5 +1,5 @@
-//! Adds an authentication token to each request. With a [`Login`], the client logs in to get the token. If a node refuses that
-//! token, the client logs in again and retries the request once.
+//! Adds an authentication token to each request. With a [`Login`], the client logs in to get the token. If a
+//! node refuses that token, the client logs in again and retries the request once.
 
 use hyper::Method;
 use hyper::body::Incoming;
@@ -13,22 +13,23 @@ use crate::token::HttpToken;
 use crate::{Address, ClientError};
 
 impl Http {
-    /// Sends the request and parses the reply, logging in first if necessary. Retries until the request succeeds, fails
-    /// permanently, or runs out of time.
+    /// Sends the request and parses the reply, logging in first if necessary. Retries until the request
+    /// succeeds, fails permanently, or runs out of time.
     pub(crate) async fn call<R: DeserializeOwned>(&self, call: &Call) -> Result<R, ClientError> {
         let Some(login) = &self.login else { return self.send(call, judge).await };
         Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge).await })).await
     }
 
-    /// Sends a request whose response is streamed, retrying until a node answers with success. Returns that node's address and
-    /// the unread body, which has no size limit.
+    /// Sends a request whose response is streamed, retrying until a node answers with success. Returns that
+    /// node's address and the unread body, which has no size limit.
     pub(crate) async fn open(&self, call: &Call) -> Result<(Address, Incoming), ClientError> {
         let call = &Call { is_stream: true, ..call.clone() };
         let Some(login) = &self.login else { return self.send(call, judge_stream).await };
         Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge_stream).await })).await
     }
 
-    /// Whether the client should log in again after this error: it has a user's credentials, and its token may have expired.
+    /// Whether the client should log in again after this error: it has a user's credentials, and its token
+    /// may have expired.
     pub(crate) fn logs_in_after(&self, error: &ClientError) -> bool {
         self.login.is_some() && may_have_expired(error)
     }
@@ -57,8 +58,8 @@ impl Http {
             Ok(user_token) => send(Call { user_token, ..call.clone() }).await,
             Err(error) => Err(error),
         };
-        // If an attempt with the old token may have taken effect, the final error must still report an unknown outcome. Only a
-        // request that is safe to repeat gets here after such an attempt.
+        // If an attempt with the old token may have taken effect, the final error must still report an
+        // unknown outcome. Only a request that is safe to repeat gets here after such an attempt.
         result.map_err(|error| if earlier.is_some() { error.with_outcome(earlier) } else { error })
     }
 
@@ -78,8 +79,8 @@ impl Http {
     ) -> Result<Option<HttpToken>, ClientError> {
         let call =
             Call::new(Method::POST, "/v3/auth/authenticate", login.request(), Repeat::Freely, deadline);
-        // A node queues logins, so a retry would go to the back of the queue again. To avoid retries, divide the call's time
-        // among the addresses and give each address one long attempt.
+        // A node queues logins, so a retry would go to the back of the queue again. To avoid retries, divide
+        // the call's time among the addresses and give each address one long attempt.
         let addresses = u32::try_from(self.addresses().len().max(1)).unwrap_or(u32::MAX);
         let attempt_timeout = call.attempt_timeout.max((deadline.at - deadline.began) / addresses);
         let call = Call { attempt_timeout, probes_first: true, gateway: Some(Subject::default()), ..call };

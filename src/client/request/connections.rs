@@ -1,8 +1,8 @@
 //! The connections that a client keeps open between requests.
 //!
-//! Behind a load balancer, each connection to the same address can lead to a different member, and the client cannot see which
-//! member that is. So to get away from a failed member, the client discards its entire connection pool. Requests in flight keep
-//! their connections until they end.
+//! Behind a load balancer, each connection to the same address can lead to a different member, and the client
+//! cannot see which member that is. So to get away from a failed member, the client discards its entire
+//! connection pool. Requests in flight keep their connections until they end.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use crate::AnyConnector;
 use crate::session_pool::SESSION_SLOTS_MAX_COUNT;
 
-/// Time after which the client closes an idle connection. It is shorter than the node's idle timeout, so that the node does not
-/// close a connection on which the client has just sent a request.
+/// Time after which the client closes an idle connection. It is shorter than the node's idle timeout, so that
+/// the node does not close a connection on which the client has just sent a request.
 const IDLE_TIMEOUT_MS: u64 = 5_000;
 
 const _: () = assert!(IDLE_TIMEOUT_MS < limits::HTTP_HEADER_TIMEOUT_MS);

@@ -1,14 +1,15 @@
-//! Sends a request to one member after the other until it is answered. If a member names the leader, the leader is asked next.
-//! One pass over all addresses is called a round.
+//! Sends a request to one member after the other until it is answered. If a member names the leader, the
+//! leader is asked next. One pass over all addresses is called a round.
 //!
-//! A request that may have taken effect is sent again only if its [`Repeat`] allows that. If a change to keys or to the
-//! cluster's configuration fails after an attempt that may have taken effect, the error reports an unknown outcome.
+//! A request that may have taken effect is sent again only if its [`Repeat`] allows that. If a change to keys
+//! or to the cluster's configuration fails after an attempt that may have taken effect, the error reports an
+//! unknown outcome.
 //!
 //! # Invariants
 //!
 //! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`RetryBudget`]).
-//! - Unless the call ends first, a round asks each address, and each leader that a member names during the round. Between rounds
-//!   the call pauses, with exponential backoff.
+//! - Unless the call ends first, a round asks each address, and each leader that a member names during the
+//!   round. Between rounds the call pauses, with exponential backoff.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
 
@@ -36,17 +37,20 @@ const BACKOFF_MIN_MS: u64 = 20;
 /// Longest pause between two rounds, before jitter is added.
 const BACKOFF_MAX_MS: u64 = 1_000;
 
-/// If a member has not answered a read or a lease renewal after this time, the client also sends the request to the next member.
+/// If a member has not answered a read or a lease renewal after this time, the client also sends the request
+/// to the next member.
 const NEXT_MEMBER_AFTER_MS: u64 = 1_000;
 
-/// Timeout for probing the members to find one that is ready to serve a request. It is long enough to skip two unresponsive
-/// members, or to wait for an election.
+/// Timeout for probing the members to find one that is ready to serve a request. It is long enough to skip
+/// two unresponsive members, or to wait for an election.
 const PROBE_TIMEOUT_MS: u64 = 3_500;
 
-/// Pause before the members are probed again when none of them was ready. It is short compared with an election.
+/// Pause before the members are probed again when none of them was ready. It is short compared with an
+/// election.
 const PROBE_PAUSE_MS: u64 = 200;
 
-/// A function that decides what follows an attempt: return a result, fail, or retry. [`crate::retry::judge`] is one.
+/// A function that decides what follows an attempt: return a result, fail, or retry. [`crate::retry::judge`]
+/// is one.
 type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> RetryDecision<R>;
 
 /// What a call's attempts have found so far: the addresses tried, and the latest errors.
@@ -55,18 +59,20 @@ struct Progress {
     tried: Vec<Address>,
     /// Whether any attempt may have reached a node of the client's cluster, or a proxy in front of one.
     has_reached_node: bool,
-    /// How likely a retry is to succeed, judged by the most promising attempt in the latest pass over the addresses.
+    /// How likely a retry is to succeed, judged by the most promising attempt in the latest pass over the
+    /// addresses.
     outlook: RetryOutlook,
     unsure: bool,
     was_token_refused: bool,
     last_refusal: Option<ClientError>,
     /// Whether a member of the client's cluster has said that it cannot serve now.
     has_member_answered: bool,
-    /// The last error from reaching a node of another cluster. Later errors do not replace it if one of the two clusters was
-    /// created from the other by a disaster recovery, because that explains the outage.
+    /// The last error from reaching a node of another cluster. Later errors do not replace it if one of the
+    /// two clusters was created from the other by a disaster recovery, because that explains the outage.
     last_mismatch: Option<ClientError>,
     last_reason: String,
-    /// Each address at which an attempt got no answer from a node, with the reason. The latest failure comes last.
+    /// Each address at which an attempt got no answer from a node, with the reason. The latest failure comes
+    /// last.
     unanswered: Vec<(Address, String)>,
 }
 
@@ -77,14 +83,14 @@ impl Progress {
         self.unsure |= again.unsure || again.error.as_ref().is_some_and(ClientError::is_applied);
         self.has_member_answered |= again.is_from_member();
         self.last_reason = again.reason;
-        // Store errors from nodes separately from failures to get any answer. A node's error is more useful, so a later timeout
-        // must not overwrite it.
+        // Store errors from nodes separately from failures to get any answer. A node's error is more useful,
+        // so a later timeout must not overwrite it.
         match again.error {
             Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
             Some(error @ ClientError::OtherCluster { .. }) => self.last_mismatch = Some(error),
-            // Keep the earlier error if the new one says `removed`, or refuses the request instead of reporting an unavailable
-            // cluster. The new error may then come from a member that was removed or has lost its data, and so no longer knows
-            // the cluster's state.
+            // Keep the earlier error if the new one says `removed`, or refuses the request instead of
+            // reporting an unavailable cluster. The new error may then come from a member that was removed or
+            // has lost its data, and so no longer knows the cluster's state.
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
@@ -100,8 +106,8 @@ impl Progress {
         self.last_mismatch.as_ref().is_some_and(ClientError::is_after_recovery)
     }
 
-    /// Returns how long to wait before trying all addresses again, at most `pause`. Returns `None` if the call should give up,
-    /// because its retry budget or its deadline leaves no time.
+    /// Returns how long to wait before trying all addresses again, at most `pause`. Returns `None` if the
+    /// call should give up, because its retry budget or its deadline leaves no time.
     fn pause(&self, call: &Call, retry_budget: &RetryBudget, pause: Duration) -> Option<Duration> {
         let retry_budget = match self.outlook {
             RetryOutlook::None => Duration::ZERO,
@@ -119,9 +125,9 @@ impl Progress {
         (self.unsure && call.repeat.reports_unknown_outcome()).then_some(call.effect)
     }
 
-    /// If one member has refused the client and another gave no answer, makes the call fail as unreachable, with a
-    /// reason that names both failures. The refusal may come from a member that has lost its data and no longer knows
-    /// this client. The unresponsive member might have accepted the request.
+    /// If one member has refused the client and another gave no answer, makes the call fail as unreachable,
+    /// with a reason that names both failures. The refusal may come from a member that has lost its data and
+    /// no longer knows this client. The unresponsive member might have accepted the request.
     fn doubt_refusal(&mut self) {
         let Some(refusal @ ClientError::Refused { address, .. }) = &self.last_refusal else { return };
         if refusal.is_unavailable() {
@@ -135,9 +141,9 @@ impl Progress {
 
     fn error(&mut self, call: &Call) -> ClientError {
         if self.has_met_recovery() && !self.has_member_answered {
-            // The cluster has been through a disaster recovery, and the error should say so. Drop `last_refusal`, which would
-            // otherwise take priority. It came from a machine that lost its data, a member that the recovery stopped, or a
-            // proxy.
+            // The cluster has been through a disaster recovery, and the error should say so. Drop
+            // `last_refusal`, which would otherwise take priority. It came from a machine that lost its data,
+            // a member that the recovery stopped, or a proxy.
             self.last_refusal = None;
         }
         self.doubt_refusal();
@@ -156,8 +162,8 @@ impl Progress {
         if let ClientError::Refused { error, .. } = &mut error
             && error.code == in_all.code()
         {
-            // The node's timeout message gives only the duration of the last attempt. Replace it with a message that gives the
-            // duration of the whole call.
+            // The node's timeout message gives only the duration of the last attempt. Replace it with a
+            // message that gives the duration of the whole call.
             **error = ErrorBody::from(&in_all);
         }
         error.with_outcome(self.outcome_unknown(call))
@@ -191,13 +197,13 @@ impl Http {
         }
     }
 
-    /// Probes the members, so that the next request goes first to one that reaches a quorum. If none does in time, prefers a
-    /// node that at least belongs to a cluster.
+    /// Probes the members, so that the next request goes first to one that reaches a quorum. If none does in
+    /// time, prefers a node that at least belongs to a cluster.
     async fn prefer_ready_member(&self, probe: Call) {
         let progress = &mut Progress::default();
         let Some(Ok(member)) = self.round(&probe, judge_membership, progress).await else { return };
-        // With `verbose`, the member makes a linearizable read before it answers. Plain `/readyz` would still succeed on a
-        // member that has just been cut off from the others.
+        // With `verbose`, the member makes a linearizable read before it answers. Plain `/readyz` would still
+        // succeed on a member that has just been cut off from the others.
         let probe = Call { path: "/readyz?verbose".into(), is_stream: true, ..probe };
         while self.round(&probe, judge_stream, progress).await.is_none() {
             if probe.deadline.has_passed() {
@@ -214,15 +220,17 @@ impl Http {
         self.addresses().len() > 1
     }
 
-    /// Makes the next request go first to an address other than `address`, if there is one. Also discards the open connections,
-    /// because behind a load balancer a new connection to the same address may reach another member.
+    /// Makes the next request go first to an address other than `address`, if there is one. Also discards the
+    /// open connections, because behind a load balancer a new connection to the same address may reach
+    /// another member.
     pub(crate) fn avoid(&self, address: &Address) {
         self.targets.avoid(address);
         self.connections.replace_pool(None);
     }
 
-    /// Runs one round: sends `call` to one address after another, until an attempt succeeds or fails permanently. Returns that
-    /// result, or `None` if there was none, in which case the caller may run another round.
+    /// Runs one round: sends `call` to one address after another, until an attempt succeeds or fails
+    /// permanently. Returns that result, or `None` if there was none, in which case the caller may run
+    /// another round.
     async fn round<R>(
         &self,
         call: &Call,
@@ -237,8 +245,8 @@ impl Http {
         let mut in_flight = FuturesUnordered::new();
         progress.outlook = RetryOutlook::None;
         loop {
-            // Start no attempt after the deadline. It would time out at once, and that timeout would replace the real cause in
-            // the error.
+            // Start no attempt after the deadline. It would time out at once, and that timeout would replace
+            // the real cause in the error.
             if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
                 asked.push(address.clone());
                 if !progress.tried.contains(&address) {
@@ -251,13 +259,14 @@ impl Http {
                 biased;
                 ended = in_flight.next() => ended?,
                 () = tokio::time::sleep(Duration::from_millis(NEXT_MEMBER_AFTER_MS)), if call.repeat == Repeat::Concurrently => {
-                    // Queue the failed addresses that are worth retrying, without waiting for the next round. An unresponsive
-                    // member keeps this round open, which would delay those retries.
+                    // Queue the failed addresses that are worth retrying, without waiting for the next round.
+                    // An unresponsive member keeps this round open, which would delay those retries.
                     queue.extend(std::mem::take(&mut worth_retrying));
-                    // Start no further attempt while an answer is arriving. A second copy of that answer would only compete for
-                    // bandwidth.
+                    // Start no further attempt while an answer is arriving. A second copy of that answer
+                    // would only compete for bandwidth.
                     is_next_due = !has_received.swap(false, Ordering::Relaxed);
-                    // Ask the same addresses again, because a load balancer may pass a new connection on to another member.
+                    // Ask the same addresses again, because a load balancer may pass a new connection on to
+                    // another member.
                     if is_next_due && queue.is_empty() && asked.len() < call.attempts_count {
                         queue.extend(self.targets.in_order());
                     }
@@ -272,9 +281,10 @@ impl Http {
                     self.cluster.remember().await;
                     return Some(Ok(reply));
                 }
-                // When the token is refused for the first time, try another member, and fail only if it is refused again. The
-                // first refusal may come from a node that lost its data and bootstrapped a new cluster. Such a node reports
-                // itself as ready, so probing it does not reveal the problem.
+                // When the token is refused for the first time, try another member, and fail only if it is
+                // refused again. The first refusal may come from a node that lost its data and bootstrapped a
+                // new cluster. Such a node reports itself as ready, so probing it does not reveal the
+                // problem.
                 RetryDecision::Fail { error, .. }
                     if self.login.is_none()
                         && matches!(error.code(), "not_admitted" | "unauthorized")
@@ -309,10 +319,12 @@ impl Http {
         }
     }
 
-    /// Makes one attempt. Returns `address`, whether the attempt may have reached a node, and the retry decision.
+    /// Makes one attempt. Returns `address`, whether the attempt may have reached a node, and the retry
+    /// decision.
     ///
-    /// If `new_pool` is given, the attempt uses that connection pool. `new_pool` replaces the client's pool only if this attempt
-    /// is the first to succeed. A client whose link is merely slow thus keeps its existing connections.
+    /// If `new_pool` is given, the attempt uses that connection pool. `new_pool` replaces the client's pool
+    /// only if this attempt is the first to succeed. A client whose link is merely slow thus keeps its
+    /// existing connections.
     async fn ask<R>(
         &self,
         new_pool: Option<Pool>,
@@ -325,8 +337,9 @@ impl Http {
         let mut attempt =
             self.attempt(&pool, call, &address, || has_received.store(true, Ordering::Relaxed)).await;
         has_received.store(false, Ordering::Relaxed);
-        // A member whose data was wiped or rolled back may not know the client's credentials. So after a 401 or 403, probe that
-        // member's readiness. If it reports that it is not ready, retry the request instead of failing.
+        // A member whose data was wiped or rolled back may not know the client's credentials. So after a 401
+        // or 403, probe that member's readiness. If it reports that it is not ready, retry the request
+        // instead of failing.
         let may_be_outdated =
             matches!(attempt.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
                 && self.has_several_addresses()
@@ -347,8 +360,8 @@ impl Http {
     }
 }
 
-/// Builds a request for `/readyz`, which only a ready member answers with success. Its timeout is at most half of the time that
-/// `call` has left.
+/// Builds a request for `/readyz`, which only a ready member answers with success. Its timeout is at most
+/// half of the time that `call` has left.
 fn probe_for(call: &Call) -> Call {
     let timeout = Duration::from_millis(PROBE_TIMEOUT_MS).min((call.deadline.at - Instant::now()) / 2);
     Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout))

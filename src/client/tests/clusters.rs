@@ -84,7 +84,8 @@ async fn own_nodes_that_do_not_answer_are_reported_with_the_other_cluster() {
     assert_eq!(error.code(), "no_quorum", "what the own cluster says counts: {error}");
 }
 
-/// Starts a node of another cluster that receives a request before the client is pinned, and answers it afterwards.
+/// Starts a node of another cluster that receives a request before the client is pinned, and answers it
+/// afterwards.
 async fn race(own: ClusterId, other: ClusterId, then: [Act; 2]) -> (KvClient, FakeNode, Arc<Notify>) {
     let trigger = Arc::new(Notify::new());
     let late = Act::AnswerLater(
@@ -140,7 +141,8 @@ async fn init_is_for_a_node_of_whichever_cluster() {
     assert_eq!((error.code(), node.meant_for()), ("already_initialized", vec![None]));
 }
 
-/// Prepares a client as a program's next run would: it remembers the cluster IDs that earlier clients saved in `dir`.
+/// Prepares a client as a program's next run would: it remembers the cluster IDs that earlier clients saved
+/// in `dir`.
 fn client_that_remembers(dir: &tempfile::TempDir, nodes: &[&FakeNode]) -> KvClientBuilder {
     let addresses = nodes.iter().map(|node| Address::from(node.address));
     KvClient::builder()

@@ -95,7 +95,8 @@ async fn write_leaves_a_cut_off_member_behind_a_balancer_but_not_a_busy_one() {
     assert_eq!(cut_off.requests().len(), 1);
 }
 
-/// Starts a node in `state` whose first `failed_reads` linearizable reads fail. Its health names the state in `detail`.
+/// Starts a node in `state` whose first `failed_reads` linearizable reads fail. Its health names the state in
+/// `detail`.
 async fn node_in(state: &'static str, failed_reads: u64) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, reads) = (listener.local_addr().unwrap(), Arc::new(AtomicU64::new(0)));

@@ -1,9 +1,10 @@
-//! Uses aws-lc for the key types and signatures that etcd accepts but the `ring` crate lacks: P-521, ECDSA with SHA-512, and RSA
-//! keys over 4,096 bits.
+//! Uses aws-lc for the key types and signatures that etcd accepts but the `ring` crate lacks: P-521, ECDSA
+//! with SHA-512, and RSA keys over 4,096 bits.
 //!
 //! # Invariants
 //!
-//! `ring` is still used for every algorithm that it supports, because release builds compile aws-lc without optimization.
+//! `ring` is still used for every algorithm that it supports, because release builds compile aws-lc without
+//! optimization.
 
 use std::sync::{Arc, LazyLock};
 

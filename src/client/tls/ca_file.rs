@@ -1,12 +1,13 @@
-//! Verifies certificates against a CA file, as etcd does. A certificate is trusted if a CA in the file has signed it, or if the
-//! file lists that certificate itself.
+//! Verifies certificates against a CA file, as etcd does. A certificate is trusted if a CA in the file has
+//! signed it, or if the file lists that certificate itself.
 //!
 //! webpki verifies every chain, name and signature. A certificate that the file lists needs no chain.
 //!
 //! # Invariants
 //!
-//! * This module checks the dates, purposes, path length and critical extensions of a listed certificate, even if it is the root
-//!   of a chain. For a root, webpki checks only the name, the key and the name constraints.
+//! * This module checks the dates, purposes, path length and critical extensions of a listed certificate,
+//!   even if it is the root of a chain. For a root, webpki checks only the name, the key and the name
+//!   constraints.
 //! * Only a CA certificate is accepted as an issuer, whether it is listed or an intermediate.
 
 use std::path::Path;
@@ -23,12 +24,13 @@ use webpki::{EndEntityCert, VerifiedPath};
 use super::usage::{Purpose, check_extensions, check_listed, is_ca, parse};
 use super::{TlsFileError, possession, provider, read_certificates, refusal};
 
-/// Verifies server or client certificates against the trusted certificates in a PEM file. The `Default` value trusts no certificate.
+/// Verifies server or client certificates against the trusted certificates in a PEM file. The `Default` value
+/// trusts no certificate.
 #[derive(Debug)]
 pub struct CaFile {
     listed: Vec<CertificateDer<'static>>,
-    /// The names of acceptable issuers, which a server sends when it requests a client certificate. Go clients present a
-    /// certificate only if its issuer is in this list.
+    /// The names of acceptable issuers, which a server sends when it requests a client certificate. Go
+    /// clients present a certificate only if its issuer is in this list.
     hints: Vec<DistinguishedName>,
     issuers: RootCertStore,
     /// The full certificates of the CAs in `issuers`, in the same order.
@@ -115,8 +117,8 @@ impl CaFile {
             |path: &VerifiedPath<'_>| check_shown(path).and_then(|()| self.check_anchor(path, now, purpose));
         let (issuers, leaves) = (&self.issuers.roots, &self.leaves.roots);
         match shown.verify_for_usage(algorithms, issuers, intermediates, now, purpose, None, Some(&check)) {
-            // The issuer is in the CA file, but is not a CA certificate. Report that, because "unknown issuer" would mislead the
-            // operator.
+            // The issuer is in the CA file, but is not a CA certificate. Report that, because "unknown
+            // issuer" would mislead the operator.
             Err(webpki::Error::UnknownIssuer)
                 if shown
                     .verify_for_usage(algorithms, leaves, intermediates, now, purpose, None, None)
@@ -128,8 +130,8 @@ impl CaFile {
         }
     }
 
-    /// Checks the dates, purposes and constraints of the chain's root certificate. The CA file may list that root twice if it
-    /// was renewed with the same key. In that case, it is enough that one copy passes.
+    /// Checks the dates, purposes and constraints of the chain's root certificate. The CA file may list that
+    /// root twice if it was renewed with the same key. In that case, it is enough that one copy passes.
     fn check_anchor(
         &self,
         path: &VerifiedPath<'_>,
@@ -156,8 +158,8 @@ impl Extend<CertificateDer<'static>> for CaFile {
     }
 }
 
-/// Runs the checks on the peer's chain that webpki omits. Each intermediate must be allowed to sign certificates, and no
-/// presented certificate may have a critical extension that etcd refuses.
+/// Runs the checks on the peer's chain that webpki omits. Each intermediate must be allowed to sign
+/// certificates, and no presented certificate may have a critical extension that etcd refuses.
 fn check_shown(path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
     for issuer in path.intermediate_certificates() {
         let issuer = issuer.der();
@@ -180,7 +182,8 @@ impl ServerCertVerifier for CaFile {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // Parse the certificate with webpki even if it is in the trusted file, because webpki must check the server's name below.
+        // Parse the certificate with webpki even if it is in the trusted file, because webpki must check the
+        // server's name below.
         EndEntityCert::try_from(shown)
             .and_then(|_| self.verify(shown, intermediates, now, Purpose::Server))
             .map_err(|cause| refusal::of(cause, shown, Purpose::Server))?;

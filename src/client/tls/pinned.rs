@@ -1,5 +1,5 @@
-//! Certificate pinning: trusts a node only if it presents the certificate that is stored in a given file. The node must still
-//! prove that it has the private key.
+//! Certificate pinning: trusts a node only if it presents the certificate that is stored in a given file. The
+//! node must still prove that it has the private key.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +33,8 @@ impl ServerCertVerifier for PinnedCertificate {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // On a mismatch, read the file again. The node's certificate may have been renewed during a long-running watch or lock.
+        // On a mismatch, read the file again. The node's certificate may have been renewed during a
+        // long-running watch or lock.
         if *shown == self.certificate || Self::read(&self.path).is_ok_and(|now| *shown == now.certificate) {
             return Ok(ServerCertVerified::assertion());
         }

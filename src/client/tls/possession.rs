@@ -1,9 +1,10 @@
-//! Proof of private key possession in a TLS handshake: pairs this end's certificate with its key, and verifies the peer's
-//! handshake signature.
+//! Proof of private key possession in a TLS handshake: pairs this end's certificate with its key, and
+//! verifies the peer's handshake signature.
 //!
-//! Both need a certificate's public key. rustls extracts that key with webpki's parser, which refuses X.509 version 1 and some
-//! critical extensions. For such certificates, this module extracts the key with x509-parser, and webpki still verifies the
-//! signature. Nothing here decides whether a certificate is trusted.
+//! Both need a certificate's public key. rustls extracts that key with webpki's parser, which refuses X.509
+//! version 1 and some critical extensions. For such certificates, this module extracts the key with
+//! x509-parser, and webpki still verifies the signature. Nothing here decides whether a certificate is
+//! trusted.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, InconsistentKeys};
 use webpki::RawPublicKeyEntity;
 use x509_parser::parse_x509_certificate;
 
-/// Combines a certificate chain and a private key for rustls. Fails if the key does not belong to the chain's first certificate.
+/// Combines a certificate chain and a private key for rustls. Fails if the key does not belong to the chain's
+/// first certificate.
 pub(super) fn pair(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -30,8 +32,8 @@ pub(super) fn pair(
     Ok(Arc::new(pair.into()))
 }
 
-/// Defines the signature methods that rustls's server and client certificate verifiers have in common. The implementing type
-/// must have the field `algorithms`.
+/// Defines the signature methods that rustls's server and client certificate verifiers have in common. The
+/// implementing type must have the field `algorithms`.
 macro_rules! signature_methods {
     () => {
         fn verify_tls12_signature(

@@ -1,4 +1,5 @@
-//! Turns webpki's reasons for refusing a certificate into errors that tell the operator how to fix the problem.
+//! Turns webpki's reasons for refusing a certificate into errors that tell the operator how to fix the
+//! problem.
 
 use std::sync::Arc;
 
@@ -7,8 +8,8 @@ use webpki::Error;
 
 use super::usage::{Purpose, check_dates, parse};
 
-/// Maximum number of characters that an error quotes from a certificate's subject. It is limited because an unauthenticated
-/// client chooses that text.
+/// Maximum number of characters that an error quotes from a certificate's subject. It is limited because an
+/// unauthenticated client chooses that text.
 const SUBJECT_MAX_CHARS: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
@@ -19,12 +20,12 @@ struct Refused {
     advice: &'static str,
 }
 
-/// Converts webpki's reason for refusing `certificate` into a rustls error. The variant chosen determines which TLS alert rustls
-/// sends to the peer.
+/// Converts webpki's reason for refusing `certificate` into a rustls error. The variant chosen determines
+/// which TLS alert rustls sends to the peer.
 pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::Error {
     let parsed = parse(certificate).ok();
-    // Use rustls's date errors only if this certificate's own dates are wrong. If its CA's dates are wrong, those errors would
-    // blame the wrong certificate.
+    // Use rustls's date errors only if this certificate's own dates are wrong. If its CA's dates are wrong,
+    // those errors would blame the wrong certificate.
     let is_valid_at = |time| parsed.as_ref().is_some_and(|parsed| check_dates(parsed, time).is_ok());
     let error = match cause {
         Error::UnknownIssuer => CertificateError::UnknownIssuer,

@@ -1,4 +1,5 @@
-//! Certificate checks that webpki leaves to its caller: CA status, dates, purposes, path length and critical extensions.
+//! Certificate checks that webpki leaves to its caller: CA status, dates, purposes, path length and critical
+//! extensions.
 
 use std::time::Duration;
 
@@ -41,8 +42,8 @@ impl ExtendedKeyUsageValidator for Purpose {
     }
 }
 
-/// Whether a certificate may sign others (RFC 5280, 4.2.1.9). An X.509 version 1 certificate has no field for that, and
-/// counts as a CA if it is its own issuer, as in OpenSSL.
+/// Whether a certificate may sign others (RFC 5280, 4.2.1.9). An X.509 version 1 certificate has no field for
+/// that, and counts as a CA if it is its own issuer, as in OpenSSL.
 pub(super) fn is_ca(certificate: &[u8]) -> bool {
     let Ok(certificate) = parse(certificate) else { return false };
     if certificate.version() == X509Version::V1 {
@@ -52,9 +53,9 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
         && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
-/// Checks the dates, purpose, path length limit and critical extensions of a certificate from the trusted CA file. That
-/// certificate is either the peer's own or the root of the peer's chain. `intermediates_count` is the number of intermediate CAs
-/// in the chain.
+/// Checks the dates, purpose, path length limit and critical extensions of a certificate from the trusted CA
+/// file. That certificate is either the peer's own or the root of the peer's chain. `intermediates_count` is
+/// the number of intermediate CAs in the chain.
 pub(super) fn check_listed(
     certificate: &[u8],
     intermediates_count: usize,
@@ -97,7 +98,8 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, time: UnixTime) -> 
     }
 }
 
-/// Fails if the certificate has an unsupported critical extension. The supported extensions are the same as in etcd.
+/// Fails if the certificate has an unsupported critical extension. The supported extensions are the same as
+/// in etcd.
 pub(super) fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Error> {
     let are_known =
         certificate.extensions().iter().all(|extension| !extension.critical || is_known(extension));
@@ -115,8 +117,8 @@ fn is_known(extension: &X509Extension<'_>) -> bool {
         | ParsedExtension::CRLDistributionPoints(_)
         | ParsedExtension::ExtendedKeyUsage(_)
         | ParsedExtension::KeyUsage(_) => true,
-        // Accept policy extensions, because etcd ignores them in a certificate from the trusted CA file. In any other
-        // certificate, webpki refuses them if they are critical.
+        // Accept policy extensions, because etcd ignores them in a certificate from the trusted CA file. In
+        // any other certificate, webpki refuses them if they are critical.
         ParsedExtension::CertificatePolicies(_)
         | ParsedExtension::InhibitAnyPolicy(_)
         | ParsedExtension::PolicyConstraints(_)

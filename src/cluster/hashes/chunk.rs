@@ -1,9 +1,10 @@
-//! Hashes a chunk of consecutive keys and their values at one revision, so that members can compare their data.
+//! Hashes a chunk of consecutive keys and their values at one revision, so that members can compare their
+//! data.
 //!
 //! # Invariants
 //!
-//! A chunk's hash and its end depend only on the keys and values, never on how they are stored or read. Members of different
-//! versions compare both, so both must stay stable.
+//! A chunk's hash and its end depend only on the keys and values, never on how they are stored or read.
+//! Members of different versions compare both, so both must stay stable.
 
 use aspen_model::response_op::Response;
 use aspen_model::{KeyRange, KeyValue, KvError, NodeId, RangeRequest, Revision};
@@ -12,15 +13,17 @@ use aspen_store::state::query::Query;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 
-/// Size at which a chunk of keys ends, counted in hashed bytes. Members read chunks at the rate of the scrub (the periodic check
-/// of the disk). At that rate, a chunk of this size takes longer than the round trip that requests it, even between continents.
+/// Size at which a chunk of keys ends, counted in hashed bytes. Members read chunks at the rate of the scrub
+/// (the periodic check of the disk). At that rate, a chunk of this size takes longer than the round trip that
+/// requests it, even between continents.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Maximum bytes of keys and values that are read into memory at a time for hashing. A single key and value may exceed it.
+/// Maximum bytes of keys and values that are read into memory at a time for hashing. A single key and value
+/// may exceed it.
 const STEP_MAX_BYTES: usize = 128 * 1024;
 
-/// Maximum length of the key prefix that marks the start of a chunk. A prefix is used because a complete key may be too long to
-/// send in a message.
+/// Maximum length of the key prefix that marks the start of a chunk. A prefix is used because a complete key
+/// may be too long to send in a message.
 const START_MAX_BYTES: usize = 4 * 1024;
 
 /// A request to hash one chunk of consecutive keys at a revision.
@@ -37,8 +40,8 @@ pub struct Chunk {
 /// A member's result for a chunk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Hashed {
-    /// The chunk's hash, and where the chunk ends. It is `None` if the member's state lacks the requested revision, which also
-    /// counts as a difference between members.
+    /// The chunk's hash, and where the chunk ends. It is `None` if the member's state lacks the requested
+    /// revision, which also counts as a difference between members.
     pub(crate) digest: Option<Digest>,
     /// The log index that the member had applied when it finished hashing.
     pub(crate) index: u64,
@@ -52,8 +55,8 @@ pub(crate) struct Digest {
 }
 
 impl Chunk {
-    /// Waits until this node has applied the log up to `index`, and then hashes the chunk. The wait has no limit, so the caller
-    /// must apply a timeout.
+    /// Waits until this node has applied the log up to `index`, and then hashes the chunk. The wait has no
+    /// limit, so the caller must apply a timeout.
     pub(super) async fn hash(&self, reader: &StateReader) -> Result<Hashed, KvError> {
         reader.applied(self.index).await;
         let digest = match self.digest(reader).await {

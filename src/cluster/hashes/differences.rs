@@ -1,10 +1,10 @@
 //! Tracks which members store different keys or values, and decides which of them have the wrong data.
 //!
 //! # Invariants
-//! - A difference between two members is remembered until a comparison finds all their data equal, or one of the two is no
-//!   longer a member.
-//! - A member is reported as wrong only if it differs from a majority of all members, and the members of that majority agree
-//!   with each other.
+//! - A difference between two members is remembered until a comparison finds all their data equal, or one of
+//!   the two is no longer a member.
+//! - A member is reported as wrong only if it differs from a majority of all members, and the members of that
+//!   majority agree with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +21,14 @@ pub(super) type Names<'a> = BTreeMap<NodeId, Option<&'a str>>;
 pub struct Outcome {
     /// The members that have hashed every chunk.
     pub(crate) compared: BTreeSet<NodeId>,
-    /// The pairs of members whose hashes differ for at least one chunk of keys. Each pair is stored in both orders.
+    /// The pairs of members whose hashes differ for at least one chunk of keys. Each pair is stored in both
+    /// orders.
     pub(crate) differing: BTreeSet<(NodeId, NodeId)>,
 }
 
 impl Outcome {
-    /// Adds the members' hashes of one chunk. Records each pair of members whose hashes differ, and removes members without a
-    /// hash from `compared`.
+    /// Adds the members' hashes of one chunk. Records each pair of members whose hashes differ, and removes
+    /// members without a hash from `compared`.
     pub(crate) fn add(&mut self, hashes: &BTreeMap<NodeId, Hashed>) {
         self.compared.retain(|id| hashes.contains_key(id));
         for (one, own) in hashes {
@@ -94,7 +95,8 @@ mod tests {
         (1..=count).map(|id| (NodeId(id), None)).collect()
     }
 
-    /// Compares three members, of which the first ones answer with these hashes. Returns whom the findings name.
+    /// Compares three members, of which the first ones answer with these hashes. Returns whom the findings
+    /// name.
     fn compare(differences: &mut Differences, hashes: &[u32]) -> Vec<String> {
         let hashed = |&hash: &u32| Hashed { digest: Some(Digest { hash, next: None }), index: 0 };
         let mut outcome = Outcome { compared: members(3).into_keys().collect(), differing: BTreeSet::new() };

@@ -3,32 +3,34 @@
 //! # Invariants
 //!
 //! - The leadership only moves to a strictly higher priority, so transfers alone never form a cycle.
-//! - The target must have been fit to lead (see `is_fit`) in every poll of the last `STEADY_MS`, all within the current term. If
-//!   the leader has priority 0, `STEADY_AT_ZERO_MS` is enough.
-//! - Repeated transfers to the same voter back off, whether they failed or the voter lost the leadership again. As the one
-//!   exception, a leader with priority 0 uses the shortest pause if the last transfer succeeded.
+//! - The target must have been fit to lead (see `is_fit`) in every poll of the last `STEADY_MS`, all within
+//!   the current term. If the leader has priority 0, `STEADY_AT_ZERO_MS` is enough.
+//! - Repeated transfers to the same voter back off, whether they failed or the voter lost the leadership
+//!   again. As the one exception, a leader with priority 0 uses the shortest pause if the last transfer
+//!   succeeded.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView};
 
-/// How long a voter must have been fit to lead before it gets the leadership. This keeps the leadership away from a node that
-/// crashes soon after each start.
+/// How long a voter must have been fit to lead before it gets the leadership. This keeps the leadership away
+/// from a node that crashes soon after each start.
 const STEADY_MS: u64 = 10_000;
 
-/// Replaces `STEADY_MS` while the current leader has priority 0: a voter then gets the leadership after being fit to lead for
-/// only this long. This time spans three polls.
+/// Replaces `STEADY_MS` while the current leader has priority 0: a voter then gets the leadership after being
+/// fit to lead for only this long. This time spans three polls.
 const STEADY_AT_ZERO_MS: u64 = 1_000;
 
-/// Initial pause before another leadership transfer to the same voter. The pause doubles with each transfer, because every
-/// transfer interrupts writes.
+/// Initial pause before another leadership transfer to the same voter. The pause doubles with each transfer,
+/// because every transfer interrupts writes.
 const BACKOFF_MIN_MS: u64 = 15_000;
 
 /// Longest pause between two transfers to the same voter.
 const BACKOFF_MAX_MS: u64 = 600_000;
 
-/// After this long without a leadership transfer to a voter, the pause between transfers to that voter resets to its minimum.
+/// After this long without a leadership transfer to a voter, the pause between transfers to that voter resets
+/// to its minimum.
 const BACKOFF_RESET_MS: u64 = 2 * BACKOFF_MAX_MS;
 
 /// The members' reports, as a leader has just received them.
@@ -40,7 +42,8 @@ pub(super) struct Poll<'a> {
 }
 
 impl Poll<'_> {
-    /// Whether the next poll should follow soon, because a leadership transfer may be due. That is the case if any of these holds:
+    /// Whether the next poll should follow soon, because a leadership transfer may be due. That is the case
+    /// if any of these holds:
     ///
     /// - A voter has a higher priority than the leader.
     /// - The leader has priority 0, and a voter's report is missing.
@@ -56,16 +59,17 @@ impl Poll<'_> {
         self.views.iter().find(|view| view.node_id == node_id)?.report.as_ref()
     }
 
-    /// Returns the voters whose `leader_priority` is higher than the leader's, with their reports. `own` is the leader's report.
+    /// Returns the voters whose `leader_priority` is higher than the leader's, with their reports. `own` is
+    /// the leader's report.
     fn above(&self, own: &NodeReport) -> impl Iterator<Item = (NodeId, &NodeReport)> {
         let own = priority(own);
         let reports = self.voters.iter().filter_map(|voter| Some((*voter, self.report_of(*voter)?)));
         reports.filter(move |(_, report)| priority(report) > own)
     }
 
-    /// Whether the voter that sent `report` could lead now. Among other conditions, it must have applied `committed`, the
-    /// leader's committed index at the previous poll. The current index is not used, because under heavy writes even a healthy
-    /// voter is always slightly behind it.
+    /// Whether the voter that sent `report` could lead now. Among other conditions, it must have applied
+    /// `committed`, the leader's committed index at the previous poll. The current index is not used, because
+    /// under heavy writes even a healthy voter is always slightly behind it.
     fn is_fit(&self, report: &NodeReport, committed: Option<u64>) -> bool {
         let paths = report.peers.iter().filter(|path| path.path_type.is_some());
         let reached = 1 + paths.filter(|path| self.voters.contains(&path.node_id)).count();
@@ -86,7 +90,8 @@ fn is_stopping(report: &NodeReport) -> bool {
     report.vitals.as_ref().is_some_and(|vitals| vitals.is_stopping)
 }
 
-/// Decides when to transfer the leadership and to which voter, based on earlier polls of the members and earlier transfers.
+/// Decides when to transfer the leadership and to which voter, based on earlier polls of the members and
+/// earlier transfers.
 #[derive(Default)]
 pub(super) struct Policy {
     /// The term of the previous poll.
@@ -95,8 +100,8 @@ pub(super) struct Policy {
     committed: Option<u64>,
     /// For each voter with a higher priority than the leader's, the time since which it has been fit to lead.
     fit_since: BTreeMap<NodeId, Instant>,
-    /// The recent leadership transfers to each voter, for backoff. They are kept when the term changes, because every transfer
-    /// changes the term.
+    /// The recent leadership transfers to each voter, for backoff. They are kept when the term changes,
+    /// because every transfer changes the term.
     transfers: BTreeMap<NodeId, Transfers>,
 }
 
@@ -114,7 +119,8 @@ impl Policy {
         }
         self.transfers.retain(|_, past| now - past.last_at < Duration::from_millis(BACKOFF_RESET_MS));
         let before = std::mem::take(&mut self.fit_since);
-        // Choose no successor if this leader is stopping, because its shutdown transfers the leadership anyway.
+        // Choose no successor if this leader is stopping, because its shutdown transfers the leadership
+        // anyway.
         let own = poll.report_of(poll.leader).filter(|own| !is_stopping(own))?;
         let committed = std::mem::replace(&mut self.committed, own.committed_index);
         let fit: Vec<_> = poll.above(own).filter(|(_, report)| poll.is_fit(report, committed)).collect();
@@ -122,8 +128,8 @@ impl Policy {
 
         let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
         let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
-        // Consider only the voters with the highest priority, even if none of them has been fit for as long as `steady` yet.
-        // Transferring to a lower-priority voter now would require a second transfer later.
+        // Consider only the voters with the highest priority, even if none of them has been fit for as long
+        // as `steady` yet. Transferring to a lower-priority voter now would require a second transfer later.
         let highest = allowed().map(|(_, report)| priority(report)).max()?;
         let successor = allowed().find(|(id, report)| {
             // The voter may have restarted between two polls, so cap `fit_for` at its uptime.
@@ -133,8 +139,8 @@ impl Policy {
         successor.map(|(id, _)| *id)
     }
 
-    /// Forgets how long each voter has been fit to lead. Each voter must then stay fit for the full waiting time again before it
-    /// can get the leadership.
+    /// Forgets how long each voter has been fit to lead. Each voter must then stay fit for the full waiting
+    /// time again before it can get the leadership.
     pub fn forget_polls(&mut self) {
         self.fit_since.clear();
     }
@@ -148,8 +154,9 @@ impl Policy {
 
     fn is_backing_off(&self, to: NodeId, own_priority: u32, now: Instant) -> bool {
         self.transfers.get(&to).is_some_and(|past| {
-            // The pause between transfers normally doubles with each transfer. A leader of priority 0 must not keep the
-            // leadership for minutes, so it uses the shortest pause unless the last transfer failed.
+            // The pause between transfers normally doubles with each transfer. A leader of priority 0 must
+            // not keep the leadership for minutes, so it uses the shortest pause unless the last transfer
+            // failed.
             let doublings = if own_priority == 0 && !past.has_failed { 0 } else { past.count - 1 };
             let pause_ms = BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings));
             now - past.last_at < Duration::from_millis(pause_ms.min(BACKOFF_MAX_MS))

@@ -5,13 +5,13 @@ use std::time::Duration;
 use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// How long this node delays its own restart for another voter that is restarting or catching up. It waits longer only if the
-/// quorum needs that voter, and the voter has answered at least one poll during this wait.
+/// How long this node delays its own restart for another voter that is restarting or catching up. It waits
+/// longer only if the quorum needs that voter, and the voter has answered at least one poll during this wait.
 const RETURN_TIMEOUT_MS: u64 = 20_000;
 
-/// How long this node postpones its restart while it is not serving, provided that a majority of the voters is reachable. The
-/// delay lets them elect a leader. Every node briefly stops serving when the leader restarts, and should not restart out of turn
-/// because of that.
+/// How long this node postpones its restart while it is not serving, provided that a majority of the voters
+/// is reachable. The delay lets them elect a leader. Every node briefly stops serving when the leader
+/// restarts, and should not restart out of turn because of that.
 const ELECTION_TIMEOUT_MS: u64 = 5_000;
 
 /// A voter's state, as the latest poll of its report shows it.
@@ -95,8 +95,8 @@ pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
     }
 }
 
-/// Whether the member in `view` is restarting or waiting to restart, and its settings are valid. They count as valid unless the
-/// member rejected them at its last reload.
+/// Whether the member in `view` is restarting or waiting to restart, and its settings are valid. They count
+/// as valid unless the member rejected them at its last reload.
 pub(super) fn restarts_with_valid_settings(view: &NodeView) -> bool {
     let Some(vitals) = view.report.as_ref().and_then(|report| report.vitals.as_ref()) else { return false };
     vitals.restart.is_some() && vitals.findings.iter().all(|finding| finding.code != RELOAD_REFUSED)
@@ -110,7 +110,8 @@ mod tests {
     use super::*;
     use crate::test_reports::{healthy, report, vitals};
 
-    /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for `unfit_s`.
+    /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for
+    /// `unfit_s`.
     fn awaited(own: u64, conditions: &[Condition], unfit_s: u64) -> Option<u64> {
         let voters = conditions.iter().zip(1..).map(|(&condition, id)| Voter {
             node_id: NodeId(id),

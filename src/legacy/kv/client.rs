@@ -1,4 +1,5 @@
-//! The client over HTTP. It fails over between members and retries writes exactly as [`aspen_client::KvClient`] does.
+//! The client over HTTP. It fails over between members and retries writes exactly as
+//! [`aspen_client::KvClient`] does.
 
 mod error;
 

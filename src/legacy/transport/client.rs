@@ -1,7 +1,8 @@
 //! The client over iroh: reads and writes of a process that is known by a key of its own.
 //!
-//! A node admits the keys in its `client_keys`. Requests go to its HTTP API through a tunnel. The client never sends a
-//! request twice. Only the caller knows whether that is harmless, and it can put a session into the command.
+//! A node admits the keys in its `client_keys`. Requests go to its HTTP API through a tunnel. The client
+//! never sends a request twice. Only the caller knows whether that is harmless, and it can put a session into
+//! the command.
 
 use aspen_model::json::{Encoding, ErrorForm, FormError, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::{ClusterId, NodeId, Request, Session, signed};
@@ -52,7 +53,8 @@ pub enum RequestError {
 
 /// A client's endpoint, from which it connects to any number of nodes. Clones share it.
 ///
-/// A key serves one endpoint at a time: a node closes the connection of the first endpoint when a second one comes.
+/// A key serves one endpoint at a time: a node closes the connection of the first endpoint when a second one
+/// comes.
 #[derive(Clone, Debug)]
 pub struct ClientEndpoint(DirectEndpoint);
 

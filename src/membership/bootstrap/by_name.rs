@@ -1,5 +1,5 @@
-//! Decides whether a node without a Raft log should wait, bootstrap a new cluster, or join an existing one. The decision is
-//! based on one poll of all host names in the setting `initial_cluster`.
+//! Decides whether a node without a Raft log should wait, bootstrap a new cluster, or join an existing one.
+//! The decision is based on one poll of all host names in the setting `initial_cluster`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,8 @@ use aspen_model::{ClusterId, Founders, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::roster::Roster;
 use serde::{Deserialize, Serialize};
 
-/// A polled node's answer about whether it belongs to a cluster. It is sent between nodes, so add variants only at the end.
+/// A polled node's answer about whether it belongs to a cluster. It is sent between nodes, so add variants
+/// only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Affiliation {
     /// The node has no Raft log, and is ready to bootstrap a cluster.
@@ -37,13 +38,13 @@ pub enum Reached {
     Own,
     /// Another node, which has proved that it knows the cluster secret.
     Other(NodeInfo, Affiliation),
-    /// No node at that host name has proved that it knows the cluster secret. The string is the reason, worded to follow the
-    /// host name in a message.
+    /// No node at that host name has proved that it knows the cluster secret. The string is the reason,
+    /// worded to follow the host name in a message.
     Failed(String),
 }
 
-/// A host name from `initial_cluster`, and the result of dialing it. The list has one entry for each node that the name leads
-/// to, and is never empty.
+/// A host name from `initial_cluster`, and the result of dialing it. The list has one entry for each node
+/// that the name leads to, and is never empty.
 pub type Polled = (String, Vec<Reached>);
 
 /// What a node without a log does after it has polled all host names in `initial_cluster`.
@@ -51,8 +52,8 @@ pub type Polled = (String, Vec<Reached>);
 pub enum Decision {
     /// The node waits, for this reason.
     Wait(String),
-    /// Every host name leads to a node without a Raft log, so these nodes bootstrap a new cluster. Node IDs are assigned in the
-    /// order of the host names. The values are this node's ID and the initial members.
+    /// Every host name leads to a node without a Raft log, so these nodes bootstrap a new cluster. Node IDs
+    /// are assigned in the order of the host names. The values are this node's ID and the initial members.
     Bootstrap(NodeId, Roster),
     /// At least one host name leads to a member of an existing cluster, so the node joins that cluster.
     Join(Existing),
@@ -65,13 +66,13 @@ pub struct Existing {
     pub own_name: String,
     /// The members that answered, each with the name that led to it.
     pub members: Vec<(String, Peer)>,
-    /// The public keys that the answering members have on record for this node's host name. Joining replaces them with this
-    /// node's key.
+    /// The public keys that the answering members have on record for this node's host name. Joining replaces
+    /// them with this node's key.
     pub replaces: BTreeSet<PublicKey>,
 }
 
-/// Decides from `poll` whether this node waits, bootstraps a cluster, or joins one. `dialed_as` holds the host names by which
-/// other nodes have recently reached this node.
+/// Decides from `poll` whether this node waits, bootstraps a cluster, or joins one. `dialed_as` holds the
+/// host names by which other nodes have recently reached this node.
 pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled]) -> Decision {
     let own_name = own_name(dialed_as, poll);
     let clusters: BTreeSet<ClusterId> = members(poll).map(|(_, cluster_id, ..)| cluster_id).collect();
@@ -90,8 +91,8 @@ pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled])
     decided.unwrap_or_else(Decision::Wait)
 }
 
-/// Returns the host name of a polled node whose stored list of initial members differs from `roster`, if there is one. Such a
-/// node may still bootstrap a cluster with its own list.
+/// Returns the host name of a polled node whose stored list of initial members differs from `roster`, if
+/// there is one. Such a node may still bootstrap a cluster with its own list.
 pub fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
     let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Affiliation::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
     poll.iter().find(|(_, reached)| reached.iter().any(disagrees)).map(|(name, _)| name.as_str())
@@ -118,9 +119,9 @@ fn existing(cluster_id: ClusterId, own_name: &str, poll: &[Polled]) -> Existing 
     }
 }
 
-/// Finds this node's own host name, and fails unless there is exactly one. Behind NAT, a node may be unable to reach itself by
-/// its name. So a name that failed in the poll also counts if it is in `dialed_as`, the names by which others have reached this
-/// node.
+/// Finds this node's own host name, and fails unless there is exactly one. Behind NAT, a node may be unable
+/// to reach itself by its name. So a name that failed in the poll also counts if it is in `dialed_as`, the
+/// names by which others have reached this node.
 fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p str, String> {
     let is_own = |(name, reached): &&Polled| match reached[..] {
         [Reached::Own] => true,
@@ -139,8 +140,8 @@ fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p 
     }
 }
 
-/// Returns one message for each host name, except `own_name`, that has a problem. Either the name leads to several nodes, or no
-/// node there has proved that it knows the cluster secret.
+/// Returns one message for each host name, except `own_name`, that has a problem. Either the name leads to
+/// several nodes, or no node there has proved that it knows the cluster secret.
 fn problems(poll: &[Polled], own_name: Option<&str>) -> Vec<String> {
     let others = poll.iter().filter(|(name, _)| Some(name.as_str()) != own_name);
     let problem = |(name, reached): &Polled| match &reached[..] {

@@ -1,9 +1,11 @@
-//! The messages that the initial members exchange to bootstrap a cluster, and the decisions that they make from them.
+//! The messages that the initial members exchange to bootstrap a cluster, and the decisions that they make
+//! from them.
 //!
 //! # Invariants
-//! - A node without a log votes only in the cluster that it agreed to bootstrap. A node that lost its disk has also lost that
-//!   agreement, so it cannot help to elect a leader that lacks acknowledged writes.
-//! - A node agrees to a bootstrap only if it has no log, and it names the same initial members as the proposing node.
+//! - A node without a log votes only in the cluster that it agreed to bootstrap. A node that lost its disk
+//!   has also lost that agreement, so it cannot help to elect a leader that lacks acknowledged writes.
+//! - A node agrees to a bootstrap only if it has no log, and it names the same initial members as the
+//!   proposing node.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,8 @@ pub struct BootstrapView {
     pub agreed: Option<ClusterId>,
     /// Whether the node has a Raft log, which shows that a cluster was bootstrapped.
     pub has_log: bool,
-    /// A random number that identifies the node's data directory. It is generated when the directory is created.
+    /// A random number that identifies the node's data directory. It is generated when the directory is
+    /// created.
     pub incarnation: u64,
 }
 
@@ -40,7 +43,8 @@ pub enum BootstrapRefusal {
     /// The node was restarted on a different data directory after the caller asked for its `BootstrapView`.
     #[error("its data directory has changed")]
     OtherIncarnation,
-    /// The caller is not the initial member with the lowest node ID. Only that member, whose ID is the value, may propose a bootstrap.
+    /// The caller is not the initial member with the lowest node ID. Only that member, whose ID is the value,
+    /// may propose a bootstrap.
     #[error("only node {0} may start the bootstrap")]
     NotFirst(NodeId),
     /// The node could not store its agreement.
@@ -48,7 +52,8 @@ pub enum BootstrapRefusal {
     NotNoted(String),
 }
 
-/// Checks whether the node `own_id` agrees to `founding`, the cluster bootstrap that the node `caller` proposes.
+/// Checks whether the node `own_id` agrees to `founding`, the cluster bootstrap that the node `caller`
+/// proposes.
 ///
 /// # Errors
 ///
@@ -76,8 +81,8 @@ pub fn ensure_agrees(
     Ok(())
 }
 
-/// Whether a node without a log may vote. It may if it has agreed to a bootstrap, and belongs to that cluster or to none yet.
-/// The stored agreement shows that the node's data directory has not been wiped since.
+/// Whether a node without a log may vote. It may if it has agreed to a bootstrap, and belongs to that cluster
+/// or to none yet. The stored agreement shows that the node's data directory has not been wiped since.
 pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<ClusterId>) -> bool {
     agreed.is_some_and(|agreed| cluster_id.is_none_or(|own| own == agreed.cluster_id))
 }
@@ -90,13 +95,13 @@ pub type Answers = BTreeMap<NodeId, Result<BootstrapView, String>>;
 pub enum Verdict {
     /// The cluster cannot be bootstrapped now, for this reason.
     Wait(String),
-    /// The cluster can be bootstrapped. If an initial member has already adopted an ID for this cluster, the value is that ID,
-    /// and the bootstrap must use it.
+    /// The cluster can be bootstrapped. If an initial member has already adopted an ID for this cluster, the
+    /// value is that ID, and the bootstrap must use it.
     Ready(Option<ClusterId>),
 }
 
-/// Decides whether the cluster may be bootstrapped now. `own` is what this node knows about the bootstrap, and `answers` is what
-/// the other initial members know.
+/// Decides whether the cluster may be bootstrapped now. `own` is what this node knows about the bootstrap,
+/// and `answers` is what the other initial members know.
 pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> Verdict {
     // Obstacles that waiting cannot remove are reported first.
     for (node_id, answer) in answers {
@@ -132,8 +137,8 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
             return Verdict::Wait(format!("waiting for initial member {node_id}: {reason}"));
         }
     }
-    // A node that has a log must not bootstrap again. It can still get here, because Raft's metrics may not show the log right
-    // after a start, and the setting `peers` may have been edited since the bootstrap.
+    // A node that has a log must not bootstrap again. It can still get here, because Raft's metrics may not
+    // show the log right after a start, and the setting `peers` may have been edited since the bootstrap.
     if own.has_log {
         return Verdict::Wait("this node already has a log; waiting for its leader".to_owned());
     }
@@ -141,8 +146,8 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
     let mut taken = None;
     for view in views() {
         let Some(cluster_id) = view.cluster_id else { continue };
-        // A node with a cluster ID that it never agreed to got that ID when an existing cluster connected to it. In that case,
-        // no new cluster may be bootstrapped.
+        // A node with a cluster ID that it never agreed to got that ID when an existing cluster connected to
+        // it. In that case, no new cluster may be bootstrapped.
         if view.agreed != Some(cluster_id) || taken.is_some_and(|taken| taken != cluster_id) {
             return Verdict::Wait(format!(
                 "one of the nodes {founders} already belongs to cluster {cluster_id}: give it an empty data directory"

@@ -1,4 +1,5 @@
-//! Asks the cluster for a new node ID: finds the members, sends them this machine's request, and reads their answers (ADR 0056).
+//! Asks the cluster for a new node ID: finds the members, sends them this machine's request, and reads their
+//! answers (ADR 0056).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,14 +13,15 @@ use super::{
 use crate::application::{Answer, Application, Cause, Decision, Held};
 use crate::reconciler::verdict::{COPY_ACTION, DIVERGED_ACTION};
 
-/// The pause between requests for a new node ID: short for the first `QUICK_ATTEMPTS_COUNT` attempts, and long afterwards.
+/// The pause between requests for a new node ID: short for the first `QUICK_ATTEMPTS_COUNT` attempts, and
+/// long afterwards.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 const QUICK_ATTEMPTS_COUNT: u32 = 20;
 
 const NO_QUORUM_ACTION: &str = "start the members that still have their data. If a majority has lost it, stop one that has it, and see `aspen-node recover --help`";
 
-/// Returns why `decision` keeps this machine out of the cluster, and the advice for the operator. Returns `None` if the decision
-/// lets the machine in.
+/// Returns why `decision` keeps this machine out of the cluster, and the advice for the operator. Returns
+/// `None` if the decision lets the machine in.
 pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
     let declare = "add it to the lists of the members, or move its data directory aside and start it with a ticket from `aspen ticket new`";
     Some(match decision {
@@ -56,17 +58,19 @@ fn wait(cause: Cause, reason: &str, action: &str) -> Decision {
 pub(super) enum Outcome {
     /// The machine has found no member that it could ask for an ID. Members of other clusters do not count.
     NoCluster,
-    /// Members have answered, but none of them knows this machine's key, so the machine has not asked them for an ID.
+    /// Members have answered, but none of them knows this machine's key, so the machine has not asked them
+    /// for an ID.
     Unknown,
-    /// The attempt ended without a decision from a leader, for example because the cluster has no quorum. The value is a
-    /// `Decision::Wait` that gives the reason.
+    /// The attempt ended without a decision from a leader, for example because the cluster has no quorum. The
+    /// value is a `Decision::Wait` that gives the reason.
     Undecided(Decision),
     Decided(Decision),
     Admitted(Admission),
 }
 
 impl Outcome {
-    /// Converts this outcome to the decision that the node's status and log show. `cause` is why the machine has asked for a new ID.
+    /// Converts this outcome to the decision that the node's status and log show. `cause` is why the machine
+    /// has asked for a new ID.
     pub fn into_decision(self, cause: Cause) -> Decision {
         match self {
             Self::Admitted(_) => Decision::Member,
@@ -89,15 +93,16 @@ impl Outcome {
 #[derive(Clone)]
 pub(super) struct Request {
     pub application: Application,
-    /// The ID of the machine's cluster, if known. If it is `None`, the machine asks for a node ID only if all members that it
-    /// could ask belong to the same cluster.
+    /// The ID of the machine's cluster, if known. If it is `None`, the machine asks for a node ID only if all
+    /// members that it could ask belong to the same cluster.
     pub own: Option<ClusterId>,
-    /// The machine's cluster ID, if its metadata records that it may hold committed writes which that cluster lacks.
+    /// The machine's cluster ID, if its metadata records that it may hold committed writes which that cluster
+    /// lacks.
     pub excluded_from: Option<ClusterId>,
     /// This machine's host name in `initial_cluster`.
     pub host: Option<String>,
-    /// The members that are recorded in the machine's data directory. The list is empty for a running node, because its driver
-    /// already knows the members.
+    /// The members that are recorded in the machine's data directory. The list is empty for a running node,
+    /// because its driver already knows the members.
     pub peers: Vec<Peer>,
 }
 
@@ -105,16 +110,18 @@ pub(super) struct Request {
 pub(super) struct Applicant {
     /// The join ticket to send with the request for a node ID, if the machine has one.
     pub ticket: Option<Ticket>,
-    /// Counts the attempts to get a new node ID, to choose the pause between them. A running node resets the count when it no
-    /// longer needs an ID, or reloads its settings.
+    /// Counts the attempts to get a new node ID, to choose the pause between them. A running node resets the
+    /// count when it no longer needs an ID, or reloads its settings.
     pub attempts: u32,
-    /// The ID of a cluster that has refused this data directory as a copy of another node's. It is set only if writing the
-    /// marker file for that refusal has failed, so that the next attempt writes the file again.
+    /// The ID of a cluster that has refused this data directory as a copy of another node's. It is set only
+    /// if writing the marker file for that refusal has failed, so that the next attempt writes the file
+    /// again.
     pub unmarked_copy_of: Option<ClusterId>,
     round: Option<Round>,
 }
 
-/// One attempt to get a new node ID: the machine first looks for members, and then sends its request to each of them in turn.
+/// One attempt to get a new node ID: the machine first looks for members, and then sends its request to each
+/// of them in turn.
 struct Round {
     request: Request,
     probe: Probe,
@@ -126,17 +133,19 @@ struct Round {
 }
 
 impl Round {
-    /// Whether this machine may hold writes that the cluster `cluster_id` lacks. That is recorded in the machine's metadata or
-    /// in a marker file, and either record may exist without the other. If this node detects the extra writes itself, it updates
-    /// the metadata first. If a leader detects them, only the marker file is written.
+    /// Whether this machine may hold writes that the cluster `cluster_id` lacks. That is recorded in the
+    /// machine's metadata or in a marker file, and either record may exist without the other. If this node
+    /// detects the extra writes itself, it updates the metadata first. If a leader detects them, only the
+    /// marker file is written.
     fn has_diverged(&self, cluster_id: ClusterId) -> bool {
         let records = [self.request.excluded_from, self.markers.get(&Marker::Diverged).copied()];
-        // Ignore both records if the data directory is empty. It then holds no writes, even if a marker file was left in it.
+        // Ignore both records if the data directory is empty. It then holds no writes, even if a marker file
+        // was left in it.
         records.contains(&Some(cluster_id)) && self.request.application.cause != Cause::Empty
     }
 
-    /// Whether a marker file records that a leader has refused this data directory as a copy of another node's. The machine then
-    /// stops asking for an ID, so no leader can admit it.
+    /// Whether a marker file records that a leader has refused this data directory as a copy of another
+    /// node's. The machine then stops asking for an ID, so no leader can admit it.
     fn is_copy(&self) -> bool {
         let Request { application, own, .. } = self.request;
         let marked = self.markers.get(&Marker::Copy);
@@ -169,13 +178,14 @@ impl Applicant {
         });
     }
 
-    /// Advances the current request for a new node ID by one event. Returns the outcome once the attempt has ended.
+    /// Advances the current request for a new node ID by one event. Returns the outcome once the attempt has
+    /// ended.
     pub fn step(&mut self, cx: &mut Context, event: Event) -> Option<Outcome> {
         let mut round = self.round.take()?;
         let cause = round.request.application.cause;
         let outcome = match event {
-            // Unreadable marker files might say that the data is diverged or a copy, so the machine waits. An empty directory
-            // can be neither, and goes on.
+            // Unreadable marker files might say that the data is diverged or a copy, so the machine waits. An
+            // empty directory can be neither, and goes on.
             Event::Probed(_, Err(reason)) if cause != Cause::Empty => Some(Outcome::Undecided(wait(
                 cause,
                 &reason,
@@ -204,9 +214,9 @@ impl Applicant {
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
         if round.is_copy() {
-            // Bar this node from voting only if a member is in contact with another process under the same node ID (`Disputed`).
-            // A node that just cannot reach a leader keeps its vote, because the marker file may be left from an earlier data
-            // directory.
+            // Bar this node from voting only if a member is in contact with another process under the same
+            // node ID (`Disputed`). A node that just cannot reach a leader keeps its vote, because the marker
+            // file may be left from an earlier data directory.
             if round.request.application.cause == Cause::Disputed {
                 cx.act(Action::Store(Record::Copy));
             }
@@ -224,8 +234,8 @@ impl Applicant {
         if !found.is_empty() && !found.iter().any(|member| may_apply_to(cause, member)) {
             return Some(Outcome::Unknown);
         }
-        // If the machine's settings list no members and it has no join ticket, it asks only members that already know its key. A
-        // new machine then waits for an operator to add it.
+        // If the machine's settings list no members and it has no join ticket, it asks only members that
+        // already know its key. A new machine then waits for an operator to add it.
         let seeks_cluster = cx.settings.declares_members || self.ticket.is_some();
         found.retain(|member| may_apply_to(cause, member) && (seeks_cluster || member.knows_caller));
         match found.iter().map(|member| member.cluster_id).collect::<BTreeSet<_>>().len() {
@@ -279,8 +289,8 @@ impl Applicant {
                 let has_data = cause != Cause::Empty;
                 return Some(Outcome::Admitted(Admission { node_id, incarnation, ticket, host, has_data }));
             }
-            // The answer is that this machine is not declared as a member. Another member may have a newer member list, so the
-            // machine goes on to ask the next one.
+            // The answer is that this machine is not declared as a member. Another member may have a newer
+            // member list, so the machine goes on to ask the next one.
             Some(Answer::Decided(decision @ Decision::NotDeclared(_), _)) => {
                 round.outcome = Outcome::Decided(decision);
                 if let Some(name) = host.filter(|host| cx.settings.names.contains(host)) {
@@ -320,44 +330,45 @@ impl Applicant {
     }
 }
 
-/// Records in the metadata that this data directory is a copy, if `cause` is `Disputed` or `NoLeader`. The record keeps the node
-/// from voting and from accusing other nodes of a rollback.
+/// Records in the metadata that this data directory is a copy, if `cause` is `Disputed` or `NoLeader`. The
+/// record keeps the node from voting and from accusing other nodes of a rollback.
 ///
-/// Call this before writing the marker file. After a power cut between the two writes, the copy then cannot vote, and asks for
-/// an ID again. With only the marker file, it could vote.
+/// Call this before writing the marker file. After a power cut between the two writes, the copy then cannot
+/// vote, and asks for an ID again. With only the marker file, it could vote.
 fn bar_copy(cx: &mut Context, cause: Cause) {
-    // `NoLeader` covers a copy that was made before the original node got a new node ID. No member disputes the old ID that such
-    // a copy uses, so the copy only notices that no leader contacts it.
+    // `NoLeader` covers a copy that was made before the original node got a new node ID. No member disputes
+    // the old ID that such a copy uses, so the copy only notices that no leader contacts it.
     if matches!(cause, Cause::Disputed | Cause::NoLeader) {
         cx.act(Action::Store(Record::Copy));
     }
 }
 
-/// Clears the records that this node may hold writes which its cluster lacks. Called once a leader has shown that it has all of
-/// the node's log entries.
+/// Clears the records that this node may hold writes which its cluster lacks. Called once a leader has shown
+/// that it has all of the node's log entries.
 ///
-/// The marker files are deleted first, and the record in the metadata second. After a power cut in between, the node recreates
-/// the marker file from that record, and asks the leader again.
+/// The marker files are deleted first, and the record in the metadata second. After a power cut in between,
+/// the node recreates the marker file from that record, and asks the leader again.
 ///
-/// Once the record is cleared, the node restarts, because a starting node checks with the other members before it votes. Those
-/// members may still prove that its data directory was rolled back.
+/// Once the record is cleared, the node restarts, because a starting node checks with the other members
+/// before it votes. Those members may still prove that its data directory was rolled back.
 fn end_divergence(cx: &mut Context, request: &Request) {
     cx.log(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
     cx.act(Action::Store(Record::NoMarkers));
-    // Clear the record in the metadata only if it already existed when the request was sent. If this node detected its extra log
-    // entries later, the leader may not have compared them.
+    // Clear the record in the metadata only if it already existed when the request was sent. If this node
+    // detected its extra log entries later, the leader may not have compared them.
     if request.excluded_from.is_some() {
         cx.actions.extend([Action::Store(Record::NotDiverged), Action::Restart]);
     }
 }
 
-/// Asks for a new node ID on behalf of a machine that cannot start Raft. The request is repeated until the machine is admitted.
-/// If `refusal` is set, the process may instead give up and exit with that error.
+/// Asks for a new node ID on behalf of a machine that cannot start Raft. The request is repeated until the
+/// machine is admitted. If `refusal` is set, the process may instead give up and exit with that error.
 pub(super) struct Stopped {
     applicant: Applicant,
     request: Request,
-    /// The error with which the machine's join ticket failed, and a deadline. The process exits with that error if the leader
-    /// also refuses to admit the machine by its key. It also exits if no leader answers an attempt that ends after the deadline.
+    /// The error with which the machine's join ticket failed, and a deadline. The process exits with that
+    /// error if the leader also refuses to admit the machine by its key. It also exits if no leader answers
+    /// an attempt that ends after the deadline.
     pub refusal: Option<(Failure, Duration)>,
 }
 

@@ -1,4 +1,5 @@
-//! The inputs from which a machine decides how to become or stay a member: its settings, its data directory and its running node.
+//! The inputs from which a machine decides how to become or stay a member: its settings, its data directory
+//! and its running node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,8 +13,8 @@ use crate::application::Application;
 /// The public key of the node at each host name in `initial_cluster`.
 pub type Keys = BTreeMap<String, PublicKey>;
 
-/// A marker file in a data directory, which keeps the machine from getting a new node ID. The file survives a corruption of the
-/// metadata.
+/// A marker file in a data directory, which keeps the machine from getting a new node ID. The file survives a
+/// corruption of the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Marker {
     /// The directory holds committed writes that its cluster lacks.
@@ -40,13 +41,15 @@ pub struct Settings {
     pub may_bootstrap: bool,
     /// Whether `peers` or `initial_cluster` declares who the members should be.
     pub declares_members: bool,
-    /// The setting `healing`: whether the machine may replace its node ID without an operator, for example after losing its data.
+    /// The setting `healing`: whether the machine may replace its node ID without an operator, for example
+    /// after losing its data.
     pub heals: bool,
     /// Whether the node asks to become a voter. False for a permanent learner.
     pub wants_vote: bool,
     /// Whether the node keeps its data on disk. A node that runs in memory never asks for a new node ID.
     pub is_on_disk: bool,
-    /// Whether this node runs a relay server (the setting `serve_relay`), through which other nodes can connect.
+    /// Whether this node runs a relay server (the setting `serve_relay`), through which other nodes can
+    /// connect.
     pub serves_relay: bool,
 }
 
@@ -57,8 +60,8 @@ pub struct Directory {
     pub key: PublicKey,
     /// The node's ID, once it has one.
     pub node_id: Option<NodeId>,
-    /// A random number that was generated when this data directory was created. It distinguishes the directory from the node's
-    /// other directories.
+    /// A random number that was generated when this data directory was created. It distinguishes the
+    /// directory from the node's other directories.
     pub incarnation: u64,
     /// The ID of the cluster that the node belongs to, if any.
     pub cluster_id: Option<ClusterId>,
@@ -74,8 +77,8 @@ pub struct Directory {
     pub keys: Keys,
     /// The initial members that this node has found at the host names in `initial_cluster`.
     pub initial: Option<Founders>,
-    /// The stored proofs that nodes' data directories were rolled back to older contents. Also holds the reason why this node is
-    /// excluded from its cluster, if it is.
+    /// The stored proofs that nodes' data directories were rolled back to older contents. Also holds the
+    /// reason why this node is excluded from its cluster, if it is.
     pub proofs: Proofs,
 }
 
@@ -106,8 +109,8 @@ impl Directory {
 /// The result of checking all files in a data directory for corruption.
 #[derive(Clone, Debug, Default)]
 pub struct Examination {
-    /// Describes the first corruption found that has destroyed data, if any. A failure to read a file does not count, because
-    /// the file may be intact.
+    /// Describes the first corruption found that has destroyed data, if any. A failure to read a file does
+    /// not count, because the file may be intact.
     pub corruption: Option<String>,
     /// Whether the state file can be rebuilt from the data directory's files without losing data.
     pub is_lossless: bool,
@@ -126,8 +129,8 @@ pub struct Observation {
     pub directory: Directory,
     /// Whether the node has a Raft log. A node whose Raft has stopped counts as having one.
     pub has_log: bool,
-    /// Whether a committed entry has added this node to the membership. Having that entry in the log is not enough: a new leader
-    /// may discard it.
+    /// Whether a committed entry has added this node to the membership. Having that entry in the log is not
+    /// enough: a new leader may discard it.
     pub has_joined: bool,
     /// Whether the node's status reports that its request for a node ID was refused or must wait.
     pub is_kept_out: bool,

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use aspen_model::{ClusterId, JoinRefusal, NodeId};
 
-/// How long a new node tries to get an ID with its join ticket. If that fails, the node may try to join through the host names
-/// in `initial_cluster`, for the same time again. It may also ask for an ID by its key; `Newcomer::apply_by_key` decides for how
-/// long.
+/// How long a new node tries to get an ID with its join ticket. If that fails, the node may try to join
+/// through the host names in `initial_cluster`, for the same time again. It may also ask for an ID by its
+/// key; `Newcomer::apply_by_key` decides for how long.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a new node was not admitted.
@@ -18,7 +18,8 @@ pub enum JoinError {
         /// The cluster's reason for refusing the node.
         refusal: JoinRefusal,
     },
-    /// No member has admitted the new node so far, but a retry may succeed. The text says why the attempt failed.
+    /// No member has admitted the new node so far, but a retry may succeed. The text says why the attempt
+    /// failed.
     #[error("{0}")]
     NotYet(String),
     /// The cluster runs a release that this build cannot join.
@@ -58,7 +59,8 @@ pub enum Failure {
         /// The cluster of the ticket.
         given: ClusterId,
     },
-    /// A join ticket was given, but the data directory already has a node ID from a start without a ticket, and is in no cluster.
+    /// A join ticket was given, but the data directory already has a node ID from a start without a ticket,
+    /// and is in no cluster.
     #[error(
         "the data directory belongs to node {node_id}, which was started without a join ticket and is not in a cluster: give the new node an empty data directory"
     )]
@@ -66,15 +68,17 @@ pub enum Failure {
         /// The node that the directory belongs to.
         node_id: NodeId,
     },
-    /// The data directory is in no cluster, but has a node ID from an earlier start without `initial_cluster`. A node on this
-    /// directory would wait forever, and `aspen init` on it would create a second cluster.
+    /// The data directory is in no cluster, but has a node ID from an earlier start without
+    /// `initial_cluster`. A node on this directory would wait forever, and `aspen init` on it would create a
+    /// second cluster.
     #[error("the data directory has a node ID from a start without initial_cluster")]
     UnusedId,
-    /// The node has failed to start, and can neither repair its files nor ask for a new ID. The process exits with the original
-    /// startup error instead of this one.
+    /// The node has failed to start, and can neither repair its files nor ask for a new ID. The process exits
+    /// with the original startup error instead of this one.
     #[error("the data directory cannot be healed")]
     Unhealed,
-    /// An initial member got a new key before the bootstrap. This node has stored that key, and must restart to use it.
+    /// An initial member got a new key before the bootstrap. This node has stored that key, and must restart
+    /// to use it.
     #[error("an initial member was replaced before the cluster was bootstrapped: start this node again")]
     InitialMemberReplaced,
     /// A running node failed to write one of these to its data directory:

@@ -1,12 +1,13 @@
 //! Bootstraps a cluster with the initial members, in whatever order they start.
 //!
-//! Each initial member polls all the others. Only the one with the lowest ID bootstraps the cluster. It first waits until all
-//! the others have answered that they list the same initial members and have no Raft log. Each node then stores its agreement to
-//! the bootstrap, which is valid only for its current data directory. After a crash at any point, the same steps are repeated.
+//! Each initial member polls all the others. Only the one with the lowest ID bootstraps the cluster. It first
+//! waits until all the others have answered that they list the same initial members and have no Raft log.
+//! Each node then stores its agreement to the bootstrap, which is valid only for its current data directory.
+//! After a crash at any point, the same steps are repeated.
 //!
 //! # Invariants
-//! At most one cluster results: only one node may bootstrap it, and only while no node has a log. A node that has lost its disk
-//! finds that the others have logs, and bootstraps nothing.
+//! At most one cluster results: only one node may bootstrap it, and only while no node has a log. A node that
+//! has lost its disk finds that the others have logs, and bootstraps nothing.
 
 use aspen_model::{ClusterId, Founders, Founding, NodeId};
 
@@ -24,7 +25,8 @@ pub(super) struct Founder {
 enum Stage {
     Idle,
     Asking,
-    /// The proposed bootstrap, and the nodes that have yet to agree to it. The first of these nodes is being asked.
+    /// The proposed bootstrap, and the nodes that have yet to agree to it. The first of these nodes is being
+    /// asked.
     Proposing(Founding, Vec<NodeId>),
     Ended,
 }
@@ -35,8 +37,8 @@ impl Founder {
     }
 
     pub fn tick(&mut self, cx: &mut Context, node: &Observation) {
-        // A node that waits to be admitted to an existing cluster stops polling the initial members. They would otherwise report
-        // it as an unknown peer.
+        // A node that waits to be admitted to an existing cluster stops polling the initial members. They
+        // would otherwise report it as an unknown peer.
         if matches!(self.stage, Stage::Idle) && !node.has_log && !node.is_kept_out {
             cx.act(Action::AskFounders(self.others(node)));
             self.stage = Stage::Asking;
@@ -96,7 +98,8 @@ impl Founder {
         let before = node.directory.founding.as_ref().filter(|before| before.founders == founders);
         let cluster_id = taken.or(before.map(|before| before.cluster_id)).unwrap_or(fresh);
         let founding = Founding { cluster_id, founders, incarnations };
-        // This node stores its own agreement first, so that it proposes the same bootstrap again after a crash.
+        // This node stores its own agreement first, so that it proposes the same bootstrap again after a
+        // crash.
         cx.act(Action::Store(Record::Agreement(founding.clone())));
         propose(cx, founding, self.others(node))
     }

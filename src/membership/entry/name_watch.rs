@@ -1,12 +1,13 @@
 //! Tracks which member answers at each host name in `initial_cluster`, by polling the names.
 //!
-//! A name is polled often while its member is unknown or not connected. Such a poll also lets a new node at that host learn its
-//! own name. All names are polled at startup, after a reload, when a member connects or changes its address, and once a minute.
-//! They are polled more often while a name does not lead to its recorded member.
+//! A name is polled often while its member is unknown or not connected. Such a poll also lets a new node at
+//! that host learn its own name. All names are polled at startup, after a reload, when a member connects or
+//! changes its address, and once a minute. They are polled more often while a name does not lead to its
+//! recorded member.
 //!
 //! # Invariants
-//! A node changes its stored list of initial members only if it has no Raft log, and all initial members answer that they have
-//! none either.
+//! A node changes its stored list of initial members only if it has no Raft log, and all initial members
+//! answer that they have none either.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,37 +21,41 @@ use super::{Action, Context, Failure, Keys, Level, Observation, Record};
 use crate::bootstrap::by_name::{Affiliation, Decision, Polled, Reached, decide};
 use crate::lineage::findings::other_cluster_action;
 
-/// The finding code, as `aspen doctor` shows it, for a host name in `initial_cluster` at which a node of another cluster answers.
+/// The finding code, as `aspen doctor` shows it, for a host name in `initial_cluster` at which a node of
+/// another cluster answers.
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 pub(super) const NAME_MISMATCH: &str = "name_mismatch";
 
-/// Pause between two polls of a host name in `initial_cluster`, while the member with that name is unknown or not connected.
+/// Pause between two polls of a host name in `initial_cluster`, while the member with that name is unknown or
+/// not connected.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const _: () = assert!(4 * POLL_INTERVAL.as_millis() < DIALED_AS_VALID.as_millis());
 
-/// Pause between two polls of all host names in `initial_cluster`. The pause is long so that an idle cluster causes little traffic.
+/// Pause between two polls of all host names in `initial_cluster`. The pause is long so that an idle cluster
+/// causes little traffic.
 pub(super) const ALL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Replaces `ALL_INTERVAL` while some host name does not lead to the member that is recorded for it.
 const MISMATCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a host name may fail to lead to its recorded member before the node reports a warning. The delay gives DNS time to
-/// catch up after a member has moved.
+/// How long a host name may fail to lead to its recorded member before the node reports a warning. The delay
+/// gives DNS time to catch up after a member has moved.
 pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// Polls the host names in `initial_cluster` for a running node, and remembers which nodes answered at each.
 #[derive(Default)]
 pub(super) struct NameWatch {
     is_polling: bool,
-    /// The result of the last poll of the host names. It is evaluated only at the next `tick`, against the node's state at that
-    /// time, because the node may have got a Raft log during the poll.
+    /// The result of the last poll of the host names. It is evaluated only at the next `tick`, against the
+    /// node's state at that time, because the node may have got a Raft log during the poll.
     poll: Option<Vec<Polled>>,
     due: Duration,
     /// When this node, as a member, last began a poll of all host names.
     polled_all_at: Option<Duration>,
-    /// The members that were connected at the last poll of all host names, with their addresses. A member is removed when it
-    /// disconnects or changes its addresses. If the current connections differ from this map, all names are polled again.
+    /// The members that were connected at the last poll of all host names, with their addresses. A member is
+    /// removed when it disconnects or changes its addresses. If the current connections differ from this map,
+    /// all names are polled again.
     connected: BTreeMap<PublicKey, Vec<SocketAddr>>,
     reached: BTreeMap<String, Vec<Reached>>,
     mismatched_since: BTreeMap<String, Duration>,
@@ -140,13 +145,14 @@ impl NameWatch {
     }
 }
 
-/// Returns the key that is recorded for the host name `name`, if that key belongs to this node or to a connected member.
+/// Returns the key that is recorded for the host name `name`, if that key belongs to this node or to a
+/// connected member.
 fn connected_holder(node: &Observation, name: &str) -> Option<PublicKey> {
     node.directory.keys.get(name).copied().filter(|key| node.connected.contains_key(key))
 }
 
-/// Describes what a host name leads to instead of the member that is recorded for it. Returns `None` if the name leads to that
-/// member, or if that member is not connected.
+/// Describes what a host name leads to instead of the member that is recorded for it. Returns `None` if the
+/// name leads to that member, or if that member is not connected.
 fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<String> {
     let holder = connected_holder(node, name)?;
     let own = node.directory.key;
@@ -160,7 +166,8 @@ fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<Strin
         _ if keys.contains(&holder) => return None,
         (Some(Some(other)), _) => format!("leads to node {other}"),
         (Some(None), _) => "leads to a node that is not a member".to_owned(),
-        // A failure to reach this node's own host name is not reported, because a node behind NAT may be unable to reach itself.
+        // A failure to reach this node's own host name is not reported, because a node behind NAT may be
+        // unable to reach itself.
         (None, [Reached::Failed(reason), ..]) if holder != own => reason.clone(),
         (None, _) => return None,
     };
@@ -172,7 +179,8 @@ fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<Strin
 
 fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     let directory = &node.directory;
-    // This node counts itself as a member even before its Raft log lists it as one, so that it keeps its host name while it joins.
+    // This node counts itself as a member even before its Raft log lists it as one, so that it keeps its host
+    // name while it joins.
     let members: Vec<PublicKey> = node.members.keys().copied().chain([directory.key]).collect();
     let lead = |(name, reached): &Polled| {
         let is_taken = directory.keys.get(name).is_some_and(|holder| members.contains(holder));
@@ -196,8 +204,8 @@ fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     }
 }
 
-/// Detects that another initial member lost its data directory before the bootstrap. If so, stores that member's new key, and
-/// makes this process exit so that it restarts with that key.
+/// Detects that another initial member lost its data directory before the bootstrap. If so, stores that
+/// member's new key, and makes this process exit so that it restarts with that key.
 fn check_initial_members(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     let stored = &node.directory;
     if poll.iter().map(|(name, _)| name).eq(&cx.settings.names)

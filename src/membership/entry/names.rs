@@ -1,10 +1,10 @@
-//! Maps each host name in `initial_cluster` to a member's public key. Also decides how a running node answers other nodes that
-//! dial its host name.
+//! Maps each host name in `initial_cluster` to a member's public key. Also decides how a running node answers
+//! other nodes that dial its host name.
 //!
 //! # Invariants
 //!
-//! - While `initial_cluster` lists a member's host name, a poll takes that name from the member only in exchange for another
-//!   one. Stale DNS therefore leaves no member without a name.
+//! - While `initial_cluster` lists a member's host name, a poll takes that name from the member only in
+//!   exchange for another one. Stale DNS therefore leaves no member without a name.
 //! - Knowing the cluster secret does not admit a key that an operator has removed.
 
 use std::collections::BTreeSet;
@@ -14,16 +14,16 @@ use aspen_model::{ClusterError, ClusterId, ClusterVersion, KvError, Member, Node
 use super::facts::{Directory, Keys, Settings};
 use crate::bootstrap::by_name::{Affiliation, Reached};
 
-/// A member counts as unresponsive once the leader has not heard from it for this long, which is several heartbeats. Only then
-/// may another node take over its host name.
+/// A member counts as unresponsive once the leader has not heard from it for this long, which is several
+/// heartbeats. Only then may another node take over its host name.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
 
-/// Why this node refuses a poll or a ticket request from a caller that has dialed its host name. The messages contain no times,
-/// so a repeated refusal has the same text, and the caller logs it only once.
+/// Why this node refuses a poll or a ticket request from a caller that has dialed its host name. The messages
+/// contain no times, so a repeated refusal has the same text, and the caller logs it only once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameRefusal {
-    /// `aspen-node recover` has replaced this node's cluster with a new one. The caller must neither join the old cluster nor
-    /// bootstrap one with this node.
+    /// `aspen-node recover` has replaced this node's cluster with a new one. The caller must neither join the
+    /// old cluster nor bootstrap one with this node.
     #[error("it has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
     /// This node's Raft stopped before the node belonged to a cluster.
@@ -37,8 +37,8 @@ pub enum NameRefusal {
         "an operator has removed the key {0}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
     )]
     Barred(PublicKey),
-    /// The caller would replace a member, but the leader runs an older release. That leader would make the caller a voter while
-    /// the replaced member is still a voter too.
+    /// The caller would replace a member, but the leader runs an older release. That leader would make the
+    /// caller a voter while the replaced member is still a voter too.
     #[error("the leader runs an older release, so only it can replace a member")]
     OlderLeader,
     /// The caller's host name belongs to a member that still runs.
@@ -65,7 +65,8 @@ impl From<ClusterError> for NameRefusal {
     }
 }
 
-/// Returns what a running node answers to a poll of its host name: that it is a member, is ready to bootstrap, or neither.
+/// Returns what a running node answers to a poll of its host name: that it is a member, is ready to
+/// bootstrap, or neither.
 ///
 /// # Errors
 ///
@@ -99,7 +100,8 @@ pub struct Claim<'a> {
     pub is_barred: bool,
 }
 
-/// Checks that this member (`own_id`) may issue a join ticket to a caller that claims a host name from `initial_cluster`.
+/// Checks that this member (`own_id`) may issue a join ticket to a caller that claims a host name from
+/// `initial_cluster`.
 ///
 /// # Errors
 /// The reason for refusing the ticket.
@@ -125,10 +127,12 @@ pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -
     Ok(())
 }
 
-/// Returns the key of the node that answered at the host name `name`, if exactly one node answered and it belongs to this cluster.
+/// Returns the key of the node that answered at the host name `name`, if exactly one node answered and it
+/// belongs to this cluster.
 ///
-/// If that node has recorded a different host name for itself, the result is `None` unless `is_taken` is true. `is_taken` means
-/// that a member already holds `name`, so the two members may have swapped their names.
+/// If that node has recorded a different host name for itself, the result is `None` unless `is_taken` is
+/// true. `is_taken` means that a member already holds `name`, so the two members may have swapped their
+/// names.
 pub(crate) fn member_at(
     settings: &Settings,
     cluster: Option<ClusterId>,
@@ -149,9 +153,9 @@ pub(crate) fn member_at(
     }
 }
 
-/// Updates `keys`, the recorded public key for each host name, from `leads`, the key that answered at each name in a poll. Drops
-/// host names that are not in `names`. A name that is recorded for a current member gets another key only if members have
-/// swapped their names.
+/// Updates `keys`, the recorded public key for each host name, from `leads`, the key that answered at each
+/// name in a poll. Drops host names that are not in `names`. A name that is recorded for a current member
+/// gets another key only if members have swapped their names.
 pub fn assign(keys: &mut Keys, names: &[String], members: &[PublicKey], leads: &Keys) {
     keys.retain(|name, _| names.contains(name));
     let is_moved = |(name, key): &(&String, &PublicKey)| {

@@ -4,13 +4,15 @@
 //! - Its host name from `initial_cluster`, with the cluster secret (ADR 0052).
 //! - Its public key.
 //!
-//! A ticket that is left in the settings eventually stops working, and the node must then still try the other two ways. Without
-//! a ticket the node waits without a timeout, because the other machines may be installed days later.
+//! A ticket that is left in the settings eventually stops working, and the node must then still try the other
+//! two ways. Without a ticket the node waits without a timeout, because the other machines may be installed
+//! days later.
 //!
 //! # Invariants
 //!
 //! - The node ID and the cluster ID are stored in one step, before any other data of the node.
-//! - A cluster is bootstrapped only if each host name leads to a different node, and none of these nodes has a log.
+//! - A cluster is bootstrapped only if each host name leads to a different node, and none of these nodes has
+//!   a log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,15 +27,17 @@ use super::{
 use crate::application::{Cause, Held};
 use crate::bootstrap::by_name::{Affiliation, Decision, Existing, Polled, decide, disagreeing};
 
-/// Pause before a node without a cluster presents its join ticket again, or polls the host names in `initial_cluster` again.
+/// Pause before a node without a cluster presents its join ticket again, or polls the host names in
+/// `initial_cluster` again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a new node treats a host name as its own after another node has reached it under that name. This is longer than the
-/// pause between two polls by a member.
+/// How long a new node treats a host name as its own after another node has reached it under that name. This
+/// is longer than the pause between two polls by a member.
 pub(super) const DIALED_AS_VALID: Duration = Duration::from_secs(20);
 
-/// Chooses the join ticket for a data directory that already has a node ID. Prefers the `stored` ticket, with which the node got
-/// that ID, to the one `given` in the settings. A ticket for another cluster is never chosen.
+/// Chooses the join ticket for a data directory that already has a node ID. Prefers the `stored` ticket, with
+/// which the node got that ID, to the one `given` in the settings. A ticket for another cluster is never
+/// chosen.
 ///
 /// # Errors
 ///
@@ -66,10 +70,11 @@ pub(super) struct Newcomer {
     way: Way,
     /// This machine's host name in `initial_cluster`.
     host: Option<String>,
-    /// For each host name, when another node last reached this node under that name. A new node learns its own host name this way.
+    /// For each host name, when another node last reached this node under that name. A new node learns its
+    /// own host name this way.
     dialed_as: BTreeMap<String, Duration>,
-    /// Set once the join ticket has failed: the failure, and the deadline for joining through `initial_cluster` instead. The
-    /// next start tries the ticket again.
+    /// Set once the join ticket has failed: the failure, and the deadline for joining through
+    /// `initial_cluster` instead. The next start tries the ticket again.
     fallback: Option<(Failure, Duration)>,
 }
 
@@ -80,8 +85,8 @@ enum Way {
         until: Duration,
     },
     Polling,
-    /// The machine is asking the members of an existing cluster, one after another, for a join ticket. The list has the reason
-    /// for each refusal so far.
+    /// The machine is asking the members of an existing cluster, one after another, for a join ticket. The
+    /// list has the reason for each refusal so far.
     Asking(Existing, Vec<String>),
     Applying(Box<Stopped>),
 }
@@ -114,8 +119,8 @@ impl Newcomer {
         })
     }
 
-    /// Whether this node may form a new cluster. The settings must allow it, and the node must not have tried a join ticket,
-    /// because a ticket shows that a cluster exists.
+    /// Whether this node may form a new cluster. The settings must allow it, and the node must not have tried
+    /// a join ticket, because a ticket shows that a cluster exists.
     fn may_bootstrap(&self, cx: &Context) -> bool {
         cx.settings.may_bootstrap && self.fallback.is_none()
     }
@@ -163,7 +168,8 @@ impl Newcomer {
                 cx.log(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 return end(cx, Action::Start(Some(ticket)));
             }
-            // These errors are final: joining through `initial_cluster`, or by the machine's key, would fail too.
+            // These errors are final: joining through `initial_cluster`, or by the machine's key, would fail
+            // too.
             Err(
                 source @ (JoinError::Legacy(_) | JoinError::Refused { refusal: JoinRefusal::TooOld { .. } }),
             ) => {
@@ -188,8 +194,8 @@ impl Newcomer {
         self.apply_by_key(cx, ticket, refusal)
     }
 
-    /// Asks for a node ID on the basis of the machine's public key, after its join ticket has failed. The cluster may accept the
-    /// key if the members' settings list it, or if it still belongs to a member.
+    /// Asks for a node ID on the basis of the machine's public key, after its join ticket has failed. The
+    /// cluster may accept the key if the members' settings list it, or if it still belongs to a member.
     fn apply_by_key(&self, cx: &mut Context, ticket: Ticket, refusal: Failure) -> Way {
         if cx.settings.declares_members {
             cx.log(Level::Warn, format!("the node applies by its key instead of a ticket: {refusal}"));
@@ -201,8 +207,8 @@ impl Newcomer {
                 ..
             }
         );
-        // A machine that runs a relay server does not give up at once, because the members may have no leader until they have
-        // reconnected through that relay.
+        // A machine that runs a relay server does not give up at once, because the members may have no leader
+        // until they have reconnected through that relay.
         let until = if is_member || cx.settings.serves_relay { cx.now + JOIN_TIMEOUT } else { cx.now };
         let application = Stopped::application(cx, Cause::Empty, Held::default());
         let request = Request {
@@ -291,8 +297,8 @@ fn poll_again(cx: &mut Context, reason: &str) -> Way {
     Way::Polling
 }
 
-/// Asks the next member for a join ticket. `reasons` has one entry for each member that has already refused. If all have
-/// refused, goes back to polling the host names.
+/// Asks the next member for a join ticket. `reasons` has one entry for each member that has already refused.
+/// If all have refused, goes back to polling the host names.
 fn ask(cx: &mut Context, existing: Existing, reasons: Vec<String>) -> Way {
     let Existing { cluster_id, own_name, members, replaces } = &existing;
     let Some((_, member)) = members.get(reasons.len()) else {

@@ -8,8 +8,8 @@ use aspen_store::testing::planted::{self, Bug};
 
 use crate::application::Cause;
 
-/// How long a probe waits for more answers once it has found a member that the machine can ask for a node ID. It waits because
-/// the other nodes may belong to a different cluster.
+/// How long a probe waits for more answers once it has found a member that the machine can ask for a node ID.
+/// It waits because the other nodes may belong to a different cluster.
 pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A member that has answered a probe.
@@ -25,22 +25,22 @@ pub struct Found {
     pub knows_caller: bool,
 }
 
-/// A search for members that this machine can ask for a new node ID. The driver, which does the I/O, contacts the nodes in
-/// `nodes` and any others that it knows. It asks each node which cluster that node belongs to.
+/// A search for members that this machine can ask for a new node ID. The driver, which does the I/O, contacts
+/// the nodes in `nodes` and any others that it knows. It asks each node which cluster that node belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The nodes to ask, collected from the data directory, the setting `peers` and the join ticket.
     pub nodes: Vec<NodeInfo>,
-    /// Whether to also resolve the host names in the settings, and ask the nodes there. A host that is down delays the probe by
-    /// seconds.
+    /// Whether to also resolve the host names in the settings, and ask the nodes there. A host that is down
+    /// delays the probe by seconds.
     pub resolves: bool,
     pub(super) own: Option<ClusterId>,
     pub(super) cause: Cause,
 }
 
 impl Probe {
-    /// Whether `member`'s answer ends the probe early, because the machine can ask that member for a node ID now. The probe then
-    /// waits at most [`OTHERS_TIMEOUT`] for further answers.
+    /// Whether `member`'s answer ends the probe early, because the machine can ask that member for a node ID
+    /// now. The probe then waits at most [`OTHERS_TIMEOUT`] for further answers.
     pub fn is_ended_by(&self, member: &Found) -> bool {
         member.has_leader && self.concerns(member) && may_apply_to(self.cause, member)
     }
@@ -50,9 +50,10 @@ impl Probe {
     }
 }
 
-/// Whether the machine may ask `member` for a new node ID. A machine with an empty data directory or a new public key may ask
-/// any member. Any other machine may ask only if the member's cluster has admitted its key before. A cluster with the same
-/// cluster ID that never admitted the key is a fork, and must not make the machine move its data aside.
+/// Whether the machine may ask `member` for a new node ID. A machine with an empty data directory or a new
+/// public key may ask any member. Any other machine may ask only if the member's cluster has admitted its key
+/// before. A cluster with the same cluster ID that never admitted the key is a fork, and must not make the
+/// machine move its data aside.
 pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::HealsIntoFork) {

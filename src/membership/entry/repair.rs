@@ -1,5 +1,5 @@
-//! Handles a machine that cannot start on its data directory. The machine either rebuilds its corrupt state file, or asks for a
-//! new node ID without opening its storage.
+//! Handles a machine that cannot start on its data directory. The machine either rebuilds its corrupt state
+//! file, or asks for a new node ID without opening its storage.
 
 use aspen_model::Peer;
 use aspen_store::state::store::STATE_FILE;
@@ -8,8 +8,8 @@ use super::applicant::{Request, Stopped};
 use super::{Action, Context, Directory, Event, Examination, Failure, Level, Settings, Ticket};
 use crate::application::{Cause, Held};
 
-/// Limits automatic repairs. Each repair leaves the corrupt state file in the data directory. Once there are this many such
-/// files, the node stops repairing by itself.
+/// Limits automatic repairs. Each repair leaves the corrupt state file in the data directory. Once there are
+/// this many such files, the node stops repairing by itself.
 pub(super) const REPAIRS_MAX_COUNT: usize = 3;
 
 /// Whether this member's key pair was replaced, so that it may ask for a new node ID. All of these must hold:
@@ -26,8 +26,8 @@ pub fn has_new_key(settings: &Settings, directory: &Directory) -> bool {
         && directory.has_other_members()
 }
 
-/// The startup phase before the data directory is opened. After a failed start or a change of key, it checks the directory, and
-/// then repairs it or asks for a new node ID.
+/// The startup phase before the data directory is opened. After a failed start or a change of key, it checks
+/// the directory, and then repairs it or asks for a new node ID.
 pub(super) struct Repair {
     directory: Option<Directory>,
     ticket: Option<Ticket>,
@@ -110,8 +110,9 @@ impl Repair {
         self.stopped = Some(Stopped::begin(cx, request, self.ticket.take()));
     }
 
-    /// Whether this node may belong to a cluster with other members. Decides from the members that are recorded in the data
-    /// directory's files. If the files record none, decides from the join ticket and the settings.
+    /// Whether this node may belong to a cluster with other members. Decides from the members that are
+    /// recorded in the data directory's files. If the files record none, decides from the join ticket and the
+    /// settings.
     fn may_have_other_members(&self, settings: &Settings) -> bool {
         let is_own = |peer: &Peer| peer.info.public_key == settings.key;
         match &self.found.members[..] {

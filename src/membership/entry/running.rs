@@ -1,7 +1,9 @@
-//! Keeps a running node in its cluster: completes its bootstrap or its join, and asks for a new node ID whenever it needs one.
+//! Keeps a running node in its cluster: completes its bootstrap or its join, and asks for a new node ID
+//! whenever it needs one.
 //!
-//! The node's state is checked at short intervals. Each check starts the tasks that are due, such as polling the host names or
-//! asking for an ID. These tasks run concurrently, so a host that is down delays only the task that calls it.
+//! The node's state is checked at short intervals. Each check starts the tasks that are due, such as polling
+//! the host names or asking for an ID. These tasks run concurrently, so a host that is down delays only the
+//! task that calls it.
 
 use std::time::Duration;
 
@@ -15,42 +17,45 @@ use super::{
 };
 use crate::application::{Cause, Decision};
 
-/// How often a running node checks its own metadata, membership and connections, to see whether it must join or ask for a new ID.
+/// How often a running node checks its own metadata, membership and connections, to see whether it must join
+/// or ask for a new ID.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Replaces `OBSERVE_INTERVAL` while the node is bootstrapping a cluster. At this interval the node also polls the other initial
-/// members, unless its earlier requests to them are still pending.
+/// Replaces `OBSERVE_INTERVAL` while the node is bootstrapping a cluster. At this interval the node also
+/// polls the other initial members, unless its earlier requests to them are still pending.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// For this long after its start, a joining node only asks to be added under its assigned ID. After that it also asks for a new
-/// ID, because the cluster may have forgotten the assigned one.
+/// For this long after its start, a joining node only asks to be added under its assigned ID. After that it
+/// also asks for a new ID, because the cluster may have forgotten the assigned one.
 const JOIN_ALONE_FOR: Duration = Duration::from_secs(10);
 
-/// The membership state machine's phase once Raft is running. It completes the node's bootstrap or join, polls the host names in
-/// `initial_cluster`, and asks for a new node ID when needed.
+/// The membership state machine's phase once Raft is running. It completes the node's bootstrap or join,
+/// polls the host names in `initial_cluster`, and asks for a new node ID when needed.
 pub(super) struct Running {
     began: Duration,
-    /// The latest view of this node's metadata, membership and connections. `None` until the first `Event::Observed`.
+    /// The latest view of this node's metadata, membership and connections. `None` until the first
+    /// `Event::Observed`.
     node: Option<Observation>,
     founder: Option<Founder>,
     names: NameWatch,
     applicant: Applicant,
-    /// The join ticket with which this node asks to be added to the membership. It is `None` once the node has been added.
+    /// The join ticket with which this node asks to be added to the membership. It is `None` once the node
+    /// has been added.
     joining: Option<Ticket>,
-    /// Whether a request for a new node ID, or the request to be added to the membership that follows it, is in progress. No new
-    /// request for an ID starts meanwhile.
+    /// Whether a request for a new node ID, or the request to be added to the membership that follows it, is
+    /// in progress. No new request for an ID starts meanwhile.
     is_calling: bool,
     /// When the node next checks whether to ask for a new ID or to be added.
     due: Duration,
-    /// Whether this node may still be a valid member, although it asks for a new ID. If so, its status reports no problem when
-    /// no leader answers that request.
+    /// Whether this node may still be a valid member, although it asks for a new ID. If so, its status
+    /// reports no problem when no leader answers that request.
     may_be_member: bool,
     /// Whether a member of a cluster has answered the last request for a new ID.
     has_found_cluster: bool,
     /// Why the node last asked for a new ID.
     cause: Cause,
-    /// Whether the node's status shows `Decision::Wait` or `Decision::Copy`. If so, the outcome of the next request for an ID
-    /// replaces that status, even if no leader answers.
+    /// Whether the node's status shows `Decision::Wait` or `Decision::Copy`. If so, the outcome of the next
+    /// request for an ID replaces that status, even if no leader answers.
     is_waiting: bool,
 }
 
@@ -118,8 +123,9 @@ impl Running {
             }
             Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
             event => {
-                // If a member has just issued a new join ticket, stop joining with the previously issued one. The driver keeps
-                // the secret of only one issued ticket, so the old secret has been overwritten.
+                // If a member has just issued a new join ticket, stop joining with the previously issued one.
+                // The driver keeps the secret of only one issued ticket, so the old secret has been
+                // overwritten.
                 let is_issued = matches!(event, Event::Issued(Ok(())));
                 self.joining.take_if(|ticket| is_issued && ticket.secret == Secret::Issued);
                 if let Some(outcome) = self.applicant.step(cx, event) {
@@ -157,7 +163,8 @@ impl Running {
         if let Some(founder) = &mut self.founder {
             founder.tick(cx, &node);
         }
-        // The host names are checked last, because a failure to store their keys drops all later actions of this step.
+        // The host names are checked last, because a failure to store their keys drops all later actions of
+        // this step.
         self.names.tick(cx, &node);
         self.node = Some(node);
     }
@@ -176,13 +183,14 @@ impl Running {
         }
     }
 
-    /// Forgets the join ticket once the node is a member. Otherwise the node could use the ticket to join again after being removed.
+    /// Forgets the join ticket once the node is a member. Otherwise the node could use the ticket to join
+    /// again after being removed.
     fn joined(&mut self) {
         (self.joining, self.applicant.ticket) = (None, None);
     }
 
-    /// Asks to be added to the membership, if this node has not joined yet. Otherwise clears `is_calling`, so that the next
-    /// round of requests can start.
+    /// Asks to be added to the membership, if this node has not joined yet. Otherwise clears `is_calling`, so
+    /// that the next round of requests can start.
     fn join(&mut self, cx: &mut Context) {
         self.is_calling = self.joining.is_some();
         cx.actions.extend(self.joining.clone().map(Action::Join));
@@ -199,16 +207,16 @@ impl Running {
         };
         let directory = &node.directory;
         let cause = application.cause;
-        // An initial member with an empty data directory may agree to a bootstrap while its request for a node ID is in
-        // progress. That request may then find the new cluster before its first election. So in this case a missing leader is
-        // expected, and is not reported as a problem.
+        // An initial member with an empty data directory may agree to a bootstrap while its request for a
+        // node ID is in progress. That request may then find the new cluster before its first election. So in
+        // this case a missing leader is expected, and is not reported as a problem.
         let may_yet_agree = cause == Cause::Empty && self.founder.is_some() && !self.has_found_cluster;
         let is_expected = directory.id_was_assigned || directory.founding.is_some() || may_yet_agree;
         self.may_be_member = cause == Cause::Disputed
             || application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
         (self.is_calling, self.cause) = (true, cause);
-        // The cluster ID in an empty data directory is ignored. It came from the first cluster that connected to this node, and
-        // that cluster may no longer exist.
+        // The cluster ID in an empty data directory is ignored. It came from the first cluster that connected
+        // to this node, and that cluster may no longer exist.
         let own = directory.cluster_id.filter(|_| cause != Cause::Empty);
         let excluded_from = directory.diverged_from();
         let host = directory.host();
@@ -255,15 +263,16 @@ impl Running {
     }
 }
 
-/// Returns the change to make to the data directory's marker files, if any. A node that holds writes which its cluster lacks
-/// writes the `Diverged` marker. Otherwise, a node that has caught up with a leader deletes all markers.
+/// Returns the change to make to the data directory's marker files, if any. A node that holds writes which
+/// its cluster lacks writes the `Diverged` marker. Otherwise, a node that has caught up with a leader deletes
+/// all markers.
 fn marker(node: &Observation) -> Option<Record> {
     match node.directory.diverged_from() {
-        // The metadata records that this node holds writes which its cluster lacks. Store that in a marker file too, so that it
-        // survives a corruption of the metadata.
+        // The metadata records that this node holds writes which its cluster lacks. Store that in a marker
+        // file too, so that it survives a corruption of the metadata.
         Some(cluster_id) => Some(Record::Marker(Marker::Diverged, cluster_id)),
-        // A member that has caught up is neither diverged nor a copy. A leftover marker file would keep it from ever getting a
-        // new node ID.
+        // A member that has caught up is neither diverged nor a copy. A leftover marker file would keep it
+        // from ever getting a new node ID.
         None => node.has_caught_up.then_some(Record::NoMarkers),
     }
 }

@@ -1,9 +1,10 @@
-//! Applies the setting `peers`, a list of node IDs, public keys and addresses, to the nodes that this node knows.
+//! Applies the setting `peers`, a list of node IDs, public keys and addresses, to the nodes that this node
+//! knows.
 //!
 //! # Invariants
 //!
-//! - The cluster's membership overrides `peers`. An entry that contradicts the membership is reported and its key is not
-//!   admitted, whichever of the two this node learned first.
+//! - The cluster's membership overrides `peers`. An entry that contradicts the membership is reported and its
+//!   key is not admitted, whichever of the two this node learned first.
 //! - `peers` overrides earlier declarations of nodes that are not members, so a wrong entry can be corrected.
 //! - No entry of `peers` removes the address at which a member was last reached.
 
@@ -15,8 +16,8 @@ use aspen_store::metadata::PEERS_MAX_COUNT;
 use super::KnownNodes;
 use super::error::{DeclareError, IgnoredPeer};
 
-/// Once this many nodes are known, further entries of the setting `peers` add no node. That leaves capacity in the stored peer
-/// list for the cluster's members.
+/// Once this many nodes are known, further entries of the setting `peers` add no node. That leaves capacity
+/// in the stored peer list for the cluster's members.
 const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
 
 /// The setting `peers`.
@@ -24,7 +25,8 @@ const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
 pub struct PeerList {
     /// The entries of the setting `peers`, which may include this node.
     pub peers: Vec<Peer>,
-    /// Whether the settings declare these peers as the cluster's members. If so, their machines may ask the cluster for a node ID.
+    /// Whether the settings declare these peers as the cluster's members. If so, their machines may ask the
+    /// cluster for a node ID.
     pub declares_members: bool,
 }
 
@@ -33,7 +35,8 @@ pub struct PeerList {
 pub enum Origin {
     /// The node is in no cluster yet.
     NoCluster,
-    /// The node is in a cluster, under a node ID that it chose itself at startup. The cluster did not assign the ID.
+    /// The node is in a cluster, under a node ID that it chose itself at startup. The cluster did not assign
+    /// the ID.
     OwnId,
     /// The node joined an existing cluster, which assigned the node's ID and sent it the list of members.
     AssignedId,
@@ -55,19 +58,21 @@ impl Origin {
 pub struct AppliedPeers {
     /// The entries of `peers` that were not applied, each with the reason to report.
     pub ignored: Vec<IgnoredPeer>,
-    /// The public keys whose connections must be closed, because the new `peers` list has replaced the declarations that
-    /// admitted them.
+    /// The public keys whose connections must be closed, because the new `peers` list has replaced the
+    /// declarations that admitted them.
     pub replaced: Vec<PublicKey>,
 }
 
-/// Fails if any entry of `peers` was ignored. An entry that has this node's own key under another ID does not count. This is
-/// meant for a node that is in no cluster yet. Such a node has no membership from which to learn whether an entry is wrong.
+/// Fails if any entry of `peers` was ignored. An entry that has this node's own key under another ID does not
+/// count. This is meant for a node that is in no cluster yet. Such a node has no membership from which to
+/// learn whether an entry is wrong.
 ///
 /// # Errors
 ///
 /// The reason why the first entry that counts was ignored.
 pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
-    // An entry with this node's key under another ID is tolerated, because a key may be added to the cluster again under a new ID.
+    // An entry with this node's key under another ID is tolerated, because a key may be added to the cluster
+    // again under a new ID.
     let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));
     contradiction.map_or(Ok(()), |entry| Err(entry.reason.clone()))
 }
@@ -83,8 +88,8 @@ impl KnownNodes {
         self.configure(peers)
     }
 
-    /// Sets the public keys that the settings list as members. Also drops the peer declaration of each node that was listed
-    /// before, is missing from `keys`, and has not joined the cluster.
+    /// Sets the public keys that the settings list as members. Also drops the peer declaration of each node
+    /// that was listed before, is missing from `keys`, and has not joined the cluster.
     fn set_listed(&mut self, keys: BTreeSet<PublicKey>) {
         let mut declared = std::mem::take(&mut self.declared);
         declared.retain(|id, info| {
@@ -100,11 +105,11 @@ impl KnownNodes {
 
     /// Updates each member's entry in `peers` to its current node ID, which changes when a machine rejoins.
     ///
-    /// Also drops the entry of a machine that must ask for a new ID. That is a machine which the settings declare as a member,
-    /// but which was removed, or whose listed ID is taken.
+    /// Also drops the entry of a machine that must ask for a new ID. That is a machine which the settings
+    /// declare as a member, but which was removed, or whose listed ID is taken.
     ///
-    /// If the cluster has assigned this node's ID (`id_was_assigned`) and the node has seen no membership yet, its stored peers
-    /// count as the members.
+    /// If the cluster has assigned this node's ID (`id_was_assigned`) and the node has seen no membership
+    /// yet, its stored peers count as the members.
     fn renumber(&self, peers: &mut Vec<Peer>, id_was_assigned: bool) {
         let was_member =
             |key: &PublicKey| self.was_member(key) || id_was_assigned && self.past_members.is_empty();
@@ -121,8 +126,8 @@ impl KnownNodes {
         });
     }
 
-    /// Declares each entry of `peers` as a known node. If two entries contradict each other but nothing else, the first is
-    /// applied and the second is ignored.
+    /// Declares each entry of `peers` as a known node. If two entries contradict each other but nothing else,
+    /// the first is applied and the second is ignored.
     fn configure(&mut self, mut peers: Vec<Peer>) -> AppliedPeers {
         let key_of = |known: &Self, node_id| known.recorded_info(node_id).map(|info| info.public_key);
         let before: Vec<_> = self.ids().into_iter().filter_map(|id| Some((id, key_of(self, id)?))).collect();
@@ -157,7 +162,8 @@ impl KnownNodes {
                 other => other,
             });
         }
-        // A member's first stored address is the one that last worked, so it stays ahead of the addresses in `peers`.
+        // A member's first stored address is the one that last worked, so it stays ahead of the addresses in
+        // `peers`.
         if was_member
             && let Some(stored) = self.declared.get(&node_id).and_then(|info| info.addresses.first())
         {
@@ -173,8 +179,9 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.listed.contains(key) && !self.belongs(node_id)
     }
 
-    /// Removes and returns the earlier peer declarations that have the same ID or key as a new entry of `peers`. Declarations of
-    /// past or present members are kept, and so are those from the current `peers` list.
+    /// Removes and returns the earlier peer declarations that have the same ID or key as a new entry of
+    /// `peers`. Declarations of past or present members are kept, and so are those from the current `peers`
+    /// list.
     fn take_overridden(&mut self, node_id: NodeId, key: PublicKey) -> BTreeMap<NodeId, NodeInfo> {
         // Until the log is open, `past_members` shows which of the stored peers are members.
         let (overridden, kept) = std::mem::take(&mut self.declared).into_iter().partition(|(id, info)| {

@@ -11,10 +11,11 @@ use super::list::{Origin, refuse_contradictions};
 /// What a node's metadata records about other nodes. The known nodes are restored from it at startup.
 #[derive(Clone, Debug)]
 pub struct Stored {
-    /// The result of [`KnownNodes::to_store`] in the previous run, or the members that the cluster named when it assigned this
-    /// node's ID.
+    /// The result of [`KnownNodes::to_store`] in the previous run, or the members that the cluster named when
+    /// it assigned this node's ID.
     pub peers: Vec<Peer>,
-    /// The keys of all nodes that this node has known as members, as [`KnownNodes::past_members`] returned them in the previous run.
+    /// The keys of all nodes that this node has known as members, as [`KnownNodes::past_members`] returned
+    /// them in the previous run.
     pub past_members: Vec<PublicKey>,
     /// The initial members that were found at the host names in `initial_cluster`.
     pub initial_members: BTreeMap<NodeId, NodeInfo>,
@@ -23,8 +24,8 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Decides whether the entries of `peers` that were ignored at startup must make the start fail. They do only on a node that
-    /// has never been in a cluster.
+    /// Decides whether the entries of `peers` that were ignored at startup must make the start fail. They do
+    /// only on a node that has never been in a cluster.
     ///
     /// # Errors
     ///
@@ -38,8 +39,8 @@ impl Stored {
 }
 
 impl KnownNodes {
-    /// Restores the known nodes at a start, before the setting `peers` is applied. Also returns an error for each stored peer
-    /// that was left out.
+    /// Restores the known nodes at a start, before the setting `peers` is applied. Also returns an error for
+    /// each stored peer that was left out.
     ///
     /// # Errors
     /// An initial member contradicts this node or a stored peer.
@@ -57,10 +58,11 @@ impl KnownNodes {
         Ok((known, left_out))
     }
 
-    /// Admits the cluster's initial members, which were found at the host names in the setting `initial_cluster`. Called only if
-    /// this node has not seen a membership yet.
+    /// Admits the cluster's initial members, which were found at the host names in the setting
+    /// `initial_cluster`. Called only if this node has not seen a membership yet.
     fn declare_initial_members(&mut self, initial: &BTreeMap<NodeId, NodeInfo>) -> Result<(), DeclareError> {
-        // The stored peers with these IDs are dropped first, because an initial member may have got a new key since they were stored.
+        // The stored peers with these IDs are dropped first, because an initial member may have got a new key
+        // since they were stored.
         self.declared.retain(|node_id, _| !initial.contains_key(node_id));
         let own_id = self.own.0;
         let mut others = initial.iter().filter(|(node_id, _)| **node_id != own_id);
@@ -71,13 +73,13 @@ impl KnownNodes {
     pub fn to_store(&self) -> Vec<Peer> {
         let peer = |node_id| Some(Peer { node_id, info: self.recorded_info(node_id)?.clone() });
         let known = self.ids().into_iter().filter_map(peer);
-        // A node that `peers` declares as a member, but that is not in the membership, is not stored. The next start may have a
-        // different `peers` list.
+        // A node that `peers` declares as a member, but that is not in the membership, is not stored. The
+        // next start may have a different `peers` list.
         known.filter(|peer| !self.is_only_listed(peer.node_id, &peer.info.public_key)).collect()
     }
 
-    /// Returns the keys of all nodes that this node has known as members, for the caller to store. They are ordered by when they
-    /// left, earliest first.
+    /// Returns the keys of all nodes that this node has known as members, for the caller to store. They are
+    /// ordered by when they left, earliest first.
     pub fn past_members(&self) -> &[PublicKey] {
         &self.past_members
     }

@@ -1,5 +1,5 @@
-//! The findings that a node reports about rolled-back data directories and diverged histories. None of their advice erases a
-//! data directory.
+//! The findings that a node reports about rolled-back data directories and diverged histories. None of their
+//! advice erases a data directory.
 
 use std::path::Path;
 
@@ -16,12 +16,12 @@ pub const NODE_ROLLED_BACK: &str = "node_rolled_back";
 /// The finding code, as `aspen doctor` shows it, for a node that holds writes which its cluster lacks.
 pub const NODE_DIVERGED: &str = "node_diverged";
 
-/// The finding code for a cluster in which so many voters were rolled back that the rest cannot form a quorum. The finding names
-/// the node on which to run `aspen-node recover`.
+/// The finding code for a cluster in which so many voters were rolled back that the rest cannot form a
+/// quorum. The finding names the node on which to run `aspen-node recover`.
 pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
 
-/// Returns the advice for the operator about a machine that runs in another cluster. The advice depends on whether `aspen-node
-/// recover` made one of the two clusters from the other, which the cluster IDs show.
+/// Returns the advice for the operator about a machine that runs in another cluster. The advice depends on
+/// whether `aspen-node recover` made one of the two clusters from the other, which the cluster IDs show.
 pub(crate) fn other_cluster_action(own: Option<ClusterId>, theirs: ClusterId) -> &'static str {
     if own.is_some_and(|own| own.is_related_to(theirs)) { AFTER_RECOVERY_ACTION } else { UNRELATED_ACTION }
 }
@@ -35,12 +35,14 @@ const UNRELATED_ACTION: &str = "if a machine runs without its volume, stop its n
 pub struct Setting<'a> {
     /// This node's data directory.
     pub dir: &'a Path,
-    /// Whether this node's settings list the members, so that it can rejoin with an empty data directory and no join ticket.
+    /// Whether this node's settings list the members, so that it can rejoin with an empty data directory and
+    /// no join ticket.
     pub has_list: bool,
 }
 
 impl Setting<'_> {
-    /// The operator's instructions for moving the data directory aside, and joining this machine again as an empty node.
+    /// The operator's instructions for moving the data directory aside, and joining this machine again as an
+    /// empty node.
     fn rejoin(&self) -> String {
         let how = match self.has_list {
             true => "with the same settings",
@@ -50,8 +52,8 @@ impl Setting<'_> {
         format!("stop this node, run `mv {dir} {dir}.old`, and start it {how}")
     }
 
-    /// Returns the operator's options for a data directory whose writes the cluster may lack: keep the cluster's history, read
-    /// the lost writes, or keep this node's history.
+    /// Returns the operator's options for a data directory whose writes the cluster may lack: keep the
+    /// cluster's history, read the lost writes, or keep this node's history.
     fn choices(&self) -> String {
         let (rejoin, recover) = (self.rejoin(), offline_command("recover", self.dir));
         format!(
@@ -65,8 +67,8 @@ pub fn rolled_back(node_id: NodeId) -> String {
     format!("the data directory of node {node_id} was rolled back")
 }
 
-/// Returns the part of a message that says how the rollback of node `node_id` was detected. `witness` is the node that detected
-/// it. If `witness` is `node_id` itself, the node is a copy whose original kept running.
+/// Returns the part of a message that says how the rollback of node `node_id` was detected. `witness` is the
+/// node that detected it. If `witness` is `node_id` itself, the node is a copy whose original kept running.
 pub fn shown_by(witness: NodeId, node_id: NodeId) -> String {
     match witness == node_id {
         true => "its original has run on since it was copied".to_owned(),
@@ -75,8 +77,8 @@ pub fn shown_by(witness: NodeId, node_id: NodeId) -> String {
 }
 
 impl Participation {
-    /// Returns a message that says why this node refuses all requests: it is rolled back or diverged, or a member suspects it of
-    /// being a copy or rolled back. Returns `None` if neither applies.
+    /// Returns a message that says why this node refuses all requests: it is rolled back or diverged, or a
+    /// member suspects it of being a copy or rolled back. Returns `None` if neither applies.
     pub fn reason(&self, own: NodeId) -> Option<String> {
         Some(match (self.proofs().exclusion, self.objection) {
             (Some(Exclusion::RolledBack { witness }), _) => {
@@ -101,7 +103,8 @@ impl Participation {
         })
     }
 
-    /// The findings about rolled-back directories, diverged histories and machines that run in other clusters.
+    /// The findings about rolled-back directories, diverged histories and machines that run in other
+    /// clusters.
     pub fn findings(&self, own: &Own, setting: Setting<'_>) -> Vec<Finding> {
         let foreign = self.foreign.values().map(|(other, cluster_id, _)| {
             let message = format!(
@@ -123,27 +126,27 @@ impl Participation {
         self.too_many_rolled_back(own).into_iter().chain(exclusion).chain(differing).chain(foreign).collect()
     }
 
-    /// Returns a finding if so many voters were rolled back that the rest are no majority, and so cannot assign them new IDs.
-    /// The finding names the node on which to run `aspen-node recover`.
+    /// Returns a finding if so many voters were rolled back that the rest are no majority, and so cannot
+    /// assign them new IDs. The finding names the node on which to run `aspen-node recover`.
     fn too_many_rolled_back(&self, own: &Own) -> Option<Finding> {
-        // A node also counts as rolled back if it says so itself. This node may have no proof against it, because a rolled-back
-        // node adopts no proofs against others.
+        // A node also counts as rolled back if it says so itself. This node may have no proof against it,
+        // because a rolled-back node adopts no proofs against others.
         let is_barred = |other: &&Introduction| {
             self.is_barred(other) || other.testimony.as_ref().is_some_and(|it| it.stage == Stage::Barred)
         };
         let answering = self.witnessed.values().map(|it| &it.introduction);
         let mut barred: Vec<NodeId> = answering.filter(is_barred).map(|it| it.node_id).collect();
-        // A voter does not count as rolled back if a process with its ID has recently agreed with this node's history. The
-        // rolled-back process is then only a copy.
+        // A voter does not count as rolled back if a process with its ID has recently agreed with this node's
+        // history. The rolled-back process is then only a copy.
         barred.retain(|node_id| !self.agreed_at.contains_key(node_id));
         barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));
         barred.retain(|node_id| own.is_voter(*node_id));
         barred.sort_unstable();
-        // Recovery is not advised while another node reports a working leader. The voters counted here come from this node's
-        // membership, which may be outdated.
+        // Recovery is not advised while another node reports a working leader. The voters counted here come
+        // from this node's membership, which may be outdated.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
-        // A sole voter is not advised to recover either. Only a node with a newer history can have proven its rollback, and
-        // other nodes may still be serving that history without this node's knowledge.
+        // A sole voter is not advised to recover either. Only a node with a newer history can have proven its
+        // rollback, and other nodes may still be serving that history without this node's knowledge.
         if own.is_quorum(|voter| !barred.contains(&voter))
             || is_served
             || own.has_leader
@@ -171,7 +174,8 @@ impl Participation {
             revision.map(|revision| format!(", which had reached revision {revision}")).unwrap_or_default()
         };
         match exclusion {
-            // A sole voter does not wait for the others before it leads, so it may have written entries since the rollback.
+            // A sole voter does not wait for the others before it leads, so it may have written entries since
+            // the rollback.
             Exclusion::RolledBack { witness } if own.is_sole_voter() => {
                 let stated = self.testimonies().find(|(it, _)| it.introduction.node_id == witness);
                 let message = format!(

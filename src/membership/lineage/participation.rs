@@ -1,19 +1,22 @@
-//! The state machine that decides whether this node votes and serves in its cluster, and which peers it accepts.
+//! The state machine that decides whether this node votes and serves in its cluster, and which peers it
+//! accepts.
 //!
 //! ```text
 //! asking -> deferring <-> member          any state -> barred | diverged
 //!    `--> disputed --^
 //! ```
 //!
-//! It keeps what other nodes have reported, and derives its [`Stage`] from that. A node is barred if its data directory is
-//! proven to be rolled back, and diverged if it holds writes that its cluster lacks. `meeting` handles another node's
-//! introduction, and `elections` handles votes.
+//! It keeps what other nodes have reported, and derives its [`Stage`] from that. A node is barred if its data
+//! directory is proven to be rolled back, and diverged if it holds writes that its cluster lacks. `meeting`
+//! handles another node's introduction, and `elections` handles votes.
 //!
 //! # Invariants
-//! - [`Action::Store`] follows each change of the proofs of rollbacks. A proof holds, and is passed on, even if writing it to
-//!   disk fails.
-//! - A barred or diverged node stays so until its process exits. Only a diverged node can take part again, after its next start.
-//! - A barred node records no position of another node, and adopts no proof against one. What it knew before still counts.
+//! - [`Action::Store`] follows each change of the proofs of rollbacks. A proof holds, and is passed on, even
+//!   if writing it to disk fails.
+//! - A barred or diverged node stays so until its process exits. Only a diverged node can take part again,
+//!   after its next start.
+//! - A barred node records no position of another node, and adopts no proof against one. What it knew before
+//!   still counts.
 
 mod elections;
 mod meeting;
@@ -38,8 +41,8 @@ use super::comparison::Outcome;
 use super::evidence::Evidence;
 use super::testimony::{Introduction, Prospect, Response, Stage, Testimony};
 
-/// The maximum number of rollback proofs that a node keeps. A rolled-back node stores the proof against itself, so the others
-/// need only recent proofs.
+/// The maximum number of rollback proofs that a node keeps. A rolled-back node stores the proof against
+/// itself, so the others need only recent proofs.
 const PROOFS_MAX_COUNT: usize = 16;
 
 /// The timeouts and intervals that `Participation` uses to decide whether this node votes and serves.
@@ -54,8 +57,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// How long another node's answer to a poll stays valid: 2.5 times the poll timeout `ask`. That keeps the answer valid if
-    /// the next poll fails.
+    /// How long another node's answer to a poll stays valid: 2.5 times the poll timeout `ask`. That keeps the
+    /// answer valid if the next poll fails.
     fn fresh(&self) -> Duration {
         self.ask * 5 / 2
     }
@@ -66,7 +69,8 @@ impl Timing {
 pub struct Own {
     /// The time of the event.
     pub now: Instant,
-    /// How this process identifies itself to peers. The field `testimony`, which reports on the node's log, is not filled in here.
+    /// How this process identifies itself to peers. The field `testimony`, which reports on the node's log,
+    /// is not filled in here.
     pub introduction: Introduction,
     /// The last entry of this node's log, or the last entry applied to its state if that is later.
     pub end: Option<LogId>,
@@ -82,11 +86,13 @@ pub struct Own {
     pub leads: bool,
     /// Whether this node is a leader that reaches a majority, or has recently heard from a leader.
     pub has_leader: bool,
-    /// Whether this node has caught up with a leader at least once since its start, by applying all that the leader had committed.
+    /// Whether this node has caught up with a leader at least once since its start, by applying all that the
+    /// leader had committed.
     pub has_caught_up: bool,
     /// Whether this node's disk is healthy enough for it to campaign, at least as a last resort.
     pub is_electable: bool,
-    /// On a leader, when Raft last heard from each follower. On a follower, when it last heard from the leader.
+    /// On a leader, when Raft last heard from each follower. On a follower, when it last heard from the
+    /// leader.
     pub heard_at: BTreeMap<NodeId, Instant>,
 }
 
@@ -95,8 +101,8 @@ impl Own {
         self.introduction.node_id
     }
 
-    /// Whether the voters for which `counts` returns true form a majority. In a joint membership, they must be a majority of
-    /// both the old and the new voters.
+    /// Whether the voters for which `counts` returns true form a majority. In a joint membership, they must
+    /// be a majority of both the old and the new voters.
     pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         crate::members::is_quorum(&self.membership, counts)
     }
@@ -121,8 +127,8 @@ pub enum Event<'a> {
     Met(&'a Meeting<'a>),
     /// The node with this key and ID has answered that it is in a different cluster than this node.
     Foreign(PublicKey, NodeId, ClusterId),
-    /// A member that runs a release before 0.1.4 has refused this node as rolled back. Such a member compares no histories, so
-    /// its refusal is no proof.
+    /// A member that runs a release before 0.1.4 has refused this node as rolled back. Such a member compares
+    /// no histories, so its refusal is no proof.
     Refused(NodeId),
     /// Another node's process reports its durable position.
     Told {
@@ -133,15 +139,16 @@ pub enum Event<'a> {
         /// The process's last committed entry and its vote.
         reached: DurablePosition,
     },
-    /// A member has answered with the furthest durable position that this node has ever reported to it. If this node now lacks
-    /// that position, its data directory was rolled back.
+    /// A member has answered with the furthest durable position that this node has ever reported to it. If
+    /// this node now lacks that position, its data directory was rolled back.
     Reminded(NodeId, DurablePosition),
     /// This node has compared its log with the log of the leader that has this public key and node ID.
     Compared(PublicKey, NodeId, Outcome),
-    /// With `true`, the members now reject this node because it was removed from the cluster. With `false`, they have stopped
-    /// doing so.
+    /// With `true`, the members now reject this node because it was removed from the cluster. With `false`,
+    /// they have stopped doing so.
     Removed(bool),
-    /// A leader has found that this node runs on a copy: another process with the same node ID takes part in the cluster.
+    /// A leader has found that this node runs on a copy: another process with the same node ID takes part in
+    /// the cluster.
     Copy,
 }
 
@@ -152,12 +159,13 @@ pub enum Action {
     Store,
     /// Close all connections to the node with this key.
     Disconnect(PublicKey),
-    /// Poll the other nodes now. The poll exchanges each side's `Introduction`, which also sends them this node's rollback proofs.
+    /// Poll the other nodes now. The poll exchanges each side's `Introduction`, which also sends them this
+    /// node's rollback proofs.
     Ask,
     /// Log that another node's data directory is proven to be rolled back.
     Report(Proof),
-    /// Answer [`Event::Met`]. The `Verdict` says whether the two nodes may connect. The `Response` tells the other node what
-    /// this node has found out about it.
+    /// Answer [`Event::Met`]. The `Verdict` says whether the two nodes may connect. The `Response` tells the
+    /// other node what this node has found out about it.
     Answer(Verdict, Response),
     /// Answer [`Event::Told`] with the furthest durable position that the sending node has reported.
     Remind(DurablePosition),
@@ -174,12 +182,15 @@ pub(super) struct Witnessed {
     differed_at: Option<Instant>,
 }
 
-/// Why a member refuses this process on suspicion, without a proof of a rollback. An objection expires unless the member repeats it.
+/// Why a member refuses this process on suspicion, without a proof of a rollback. An objection expires unless
+/// the member repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Objection {
-    /// The member with this ID still hears from an earlier process of this node, so this process may run on a copied data directory.
+    /// The member with this ID still hears from an earlier process of this node, so this process may run on a
+    /// copied data directory.
     Copy(NodeId),
-    /// The member with this ID runs a release before 0.1.4. It has refused this node as rolled back without comparing their logs.
+    /// The member with this ID runs a release before 0.1.4. It has refused this node as rolled back without
+    /// comparing their logs.
     Refused(NodeId),
 }
 
@@ -190,30 +201,32 @@ pub struct Participation {
     started_at: Instant,
     stage: Stage,
     has_asked: bool,
-    /// The voters that this starting node must hear from, according to the leader. Once they have answered, this node stops
-    /// waiting for the other nodes.
+    /// The voters that this starting node must hear from, according to the leader. Once they have answered,
+    /// this node stops waiting for the other nodes.
     awaited: Option<BTreeSet<NodeId>>,
     has_caught_up: bool,
     deferring_since: Option<Instant>,
     pub(super) objection: Option<(Objection, Instant)>,
     proofs: Proofs,
-    /// Whether this node, which was excluded as diverged, may take part again after its next start. Set once a leader has shown
-    /// that it has all of this node's log entries.
+    /// Whether this node, which was excluded as diverged, may take part again after its next start. Set once
+    /// a leader has shown that it has all of this node's log entries.
     has_divergence_ended: bool,
-    /// The members that may not have received this node's newest rollback proof yet. They are polled even if they are connected.
+    /// The members that may not have received this node's newest rollback proof yet. They are polled even if
+    /// they are connected.
     untold: BTreeSet<PublicKey>,
     evidence: BTreeMap<PublicKey, Evidence>,
     pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
-    /// For each node ID, when a process with that ID last agreed with this node's history. Old entries expire.
+    /// For each node ID, when a process with that ID last agreed with this node's history. Old entries
+    /// expire.
     pub(super) agreed_at: BTreeMap<NodeId, Instant>,
-    /// The known nodes that have recently answered as members of another cluster, by key. Each value holds the node's ID, the
-    /// other cluster's ID, and the time of the answer.
+    /// The known nodes that have recently answered as members of another cluster, by key. Each value holds
+    /// the node's ID, the other cluster's ID, and the time of the answer.
     pub(super) foreign: BTreeMap<PublicKey, (NodeId, ClusterId, Instant)>,
 }
 
 impl Participation {
-    /// Creates the state machine from the stored proofs and the remembered processes of other nodes. A node without a log skips
-    /// the initial poll of the others, which checks for a rollback.
+    /// Creates the state machine from the stored proofs and the remembered processes of other nodes. A node
+    /// without a log skips the initial poll of the others, which checks for a rollback.
     pub fn new(own: &Own, timing: Timing, stored: Proofs, processes: Vec<(PublicKey, Process)>) -> Self {
         let is_own =
             stored.owner == own.introduction.cluster_id.map(|cluster_id| (cluster_id, own.node_id()));
@@ -261,8 +274,8 @@ impl Participation {
                 let furthest = self.evidence.get_mut(&key).map(|it| it.advance(boot, reached, own.now));
                 last.push(Action::Remind(furthest.unwrap_or(reached)));
             }
-            // The reported position is compared with the end of this node's log. The commit index would not do, because a power
-            // cut may lower it without any rollback.
+            // The reported position is compared with the end of this node's log. The commit index would not
+            // do, because a power cut may lower it without any rollback.
             Event::Reminded(by, furthest) if own.introduction.process.reached.lacks(&furthest) => {
                 self.bar_itself(own, by);
             }
@@ -285,17 +298,19 @@ impl Participation {
         self.stage
     }
 
-    /// Whether this node's only obstacle to voting and serving is a suspicion that it runs on a copied data directory. The
-    /// suspicion arises when a member still hears from an earlier process with this node's ID. It proves no loss of data.
+    /// Whether this node's only obstacle to voting and serving is a suspicion that it runs on a copied data
+    /// directory. The suspicion arises when a member still hears from an earlier process with this node's ID.
+    /// It proves no loss of data.
     pub fn is_taken_for_copy(&self) -> bool {
         self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
     }
 
-    /// Lets a diverged node take part again after its next start, unless its data directory is proven to be rolled back.
+    /// Lets a diverged node take part again after its next start, unless its data directory is proven to be
+    /// rolled back.
     ///
-    /// The node also forgets the log positions that other nodes have reported. Those positions may come from an abandoned
-    /// history, and would then make the members look rolled back. Excluding such members would save no write, because a quorum
-    /// already has every entry of this node.
+    /// The node also forgets the log positions that other nodes have reported. Those positions may come from
+    /// an abandoned history, and would then make the members look rolled back. Excluding such members would
+    /// save no write, because a quorum already has every entry of this node.
     pub fn end_divergence(&mut self) {
         if self.stage == Stage::Diverged {
             self.has_divergence_ended = true;
@@ -303,14 +318,15 @@ impl Participation {
         }
     }
 
-    /// The proofs of rollbacks, and any reason why this node is excluded from its cluster, to store for the next start.
+    /// The proofs of rollbacks, and any reason why this node is excluded from its cluster, to store for the
+    /// next start.
     pub fn to_store(&self) -> Proofs {
         let mut proofs = self.proofs.clone();
         if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
             proofs.exclusion = None;
-            // Drops the proofs in which this node has declared other nodes rolled back, because they may be wrong. Under release
-            // 0.1.4, a diverged node creates such proofs against intact members, by comparing them with log positions from an
-            // abandoned history.
+            // Drops the proofs in which this node has declared other nodes rolled back, because they may be
+            // wrong. Under release 0.1.4, a diverged node creates such proofs against intact members, by
+            // comparing them with log positions from an abandoned history.
             proofs.known.retain(|proof| proof.witness != own || proof.node_id == own);
         }
         proofs
@@ -321,7 +337,8 @@ impl Participation {
         &self.proofs
     }
 
-    /// For each other node's key, the last process that has taken part in the cluster. The caller stores these from time to time.
+    /// For each other node's key, the last process that has taken part in the cluster. The caller stores
+    /// these from time to time.
     pub fn processes(&self) -> impl Iterator<Item = (PublicKey, Process)> {
         self.evidence.iter().filter_map(|(key, evidence)| Some((*key, evidence.known?)))
     }
@@ -331,8 +348,8 @@ impl Participation {
         self.evidence.get(key)?.latest()
     }
 
-    /// Whether the node with this key may stay connected. False if this node is excluded from its cluster, or if the other
-    /// node's last accepted process is proven to be rolled back.
+    /// Whether the node with this key may stay connected. False if this node is excluded from its cluster, or
+    /// if the other node's last accepted process is proven to be rolled back.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         let Some(process) = self.process_of(key) else { return !self.stage.is_excluded() };
         let introduction =
@@ -346,20 +363,22 @@ impl Participation {
             && !introduction.is_some_and(|it| self.is_barred(it))
     }
 
-    /// Whether this node's polls about rollbacks must go to all known nodes, including the members that are already connected.
-    /// True until this node has caught up with a leader, and whenever its stage is not `Member`.
+    /// Whether this node's polls about rollbacks must go to all known nodes, including the members that are
+    /// already connected. True until this node has caught up with a leader, and whenever its stage is not
+    /// `Member`.
     pub fn asks_all(&self) -> bool {
         !self.has_caught_up || self.stage != Stage::Member
     }
 
-    /// Whether the member with this key may not have received the newest rollback proof yet. If so, it must be polled even
-    /// though it is connected.
+    /// Whether the member with this key may not have received the newest rollback proof yet. If so, it must
+    /// be polled even though it is connected.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         self.untold.contains(key)
     }
 
-    /// Builds this node's report to a peer: how far its log goes, whether it votes and serves, and which rollbacks it knows of.
-    /// Returns `None` if the node has no log. `committed` is the position of [`Own::committed`].
+    /// Builds this node's report to a peer: how far its log goes, whether it votes and serves, and which
+    /// rollbacks it knows of. Returns `None` if the node has no log. `committed` is the position of
+    /// [`Own::committed`].
     pub fn testimony(
         &self,
         own: &Own,
@@ -383,7 +402,8 @@ impl Participation {
         self.witnessed.values().filter_map(|it| Some((it, it.introduction.testimony.as_ref()?)))
     }
 
-    /// Returns the nodes that have recently answered and whose committed entries conflict with this node's, each with its report.
+    /// Returns the nodes that have recently answered and whose committed entries conflict with this node's,
+    /// each with its report.
     pub(super) fn differing(&self) -> impl Iterator<Item = (NodeId, &Testimony)> {
         let differing = self.testimonies().filter(|(it, _)| it.differed_at.is_some());
         differing.map(|(it, testimony)| (it.introduction.node_id, testimony))
@@ -395,8 +415,9 @@ impl Participation {
 
     /// Whether this node may record log positions and proofs that could show other nodes to be rolled back.
     ///
-    /// False if this node is itself proven to be rolled back, either already or by one of `proofs`. It may then be a copy in a
-    /// restore test, and its peers may be copies too. What those copies do says nothing about their originals.
+    /// False if this node is itself proven to be rolled back, either already or by one of `proofs`. It may
+    /// then be a copy in a restore test, and its peers may be copies too. What those copies do says nothing
+    /// about their originals.
     fn may_learn(&self, own: &Own, proofs: &BTreeSet<Proof>) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::BarredNodeAccuses) || planted::has(Bug::BarredNodeVotes) {
@@ -430,26 +451,27 @@ impl Participation {
         self.objection = self.objection.filter(|(_, at)| is_fresh(at));
     }
 
-    /// Recomputes `stage`, which says whether this node votes and serves. The inputs are the rollback proofs and the recent
-    /// answers of other nodes.
+    /// Recomputes `stage`, which says whether this node votes and serves. The inputs are the rollback proofs
+    /// and the recent answers of other nodes.
     fn settle(&mut self, own: &Own) {
         if let Some(proof) = self.proofs.known.iter().find(|proof| own.introduction.is_bound_by(proof)) {
             self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
         }
         self.forget_old_proofs(own);
         let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
-        // A starting node stops waiting once the voters that the leader named (`awaited`) have answered. It still waits at least
-        // one heartbeat interval, because the voters that the leader left out as unresponsive may have just returned.
+        // A starting node stops waiting once the voters that the leader named (`awaited`) have answered. It
+        // still waits at least one heartbeat interval, because the voters that the leader left out as
+        // unresponsive may have just returned.
         self.has_asked |= own.now >= self.started_at + self.timing.heartbeat
             && self.awaited.as_ref().is_some_and(|awaited| awaited.iter().all(has_answered));
         self.has_caught_up |= own.has_caught_up && self.has_asked;
         if own.has_leader {
-            // If this node has a leader, a majority of the voters shares its history. A follower does not know which voters form
-            // that majority, so all voters are recorded as agreeing.
+            // If this node has a leader, a majority of the voters shares its history. A follower does not
+            // know which voters form that majority, so all voters are recorded as agreeing.
             self.agreed_at.extend(own.membership.voter_ids().map(|voter| (voter, own.now)));
         }
-        // The check for divergence waits for the first poll to end, because nodes on copied data directories may answer before
-        // the real voters do.
+        // The check for divergence waits for the first poll to end, because nodes on copied data directories
+        // may answer before the real voters do.
         if self.has_asked {
             self.stop_if_outvoted(own);
         }
@@ -467,8 +489,9 @@ impl Participation {
             self.stage = Stage::Member;
         }
         if own.has_leader {
-            // Resets the timer that limits how long this node leaves an election to a voter with a longer log. Otherwise the
-            // time could run out while this node catches up with the leader, and none would be left for the next election.
+            // Resets the timer that limits how long this node leaves an election to a voter with a longer
+            // log. Otherwise the time could run out while this node catches up with the leader, and none
+            // would be left for the next election.
             self.deferring_since = None;
         } else if self.stage == Stage::Deferring {
             self.deferring_since.get_or_insert(own.now);
@@ -480,15 +503,15 @@ impl Participation {
     /// - A node whose committed entries conflict with this node's is serving.
     /// - So many voters have conflicting entries that the rest, including this node, are no majority.
     ///
-    /// A voter does not count as conflicting if any process with its ID has recently agreed with this node's history, because
-    /// the conflicting process may run on a copy.
+    /// A voter does not count as conflicting if any process with its ID has recently agreed with this node's
+    /// history, because the conflicting process may run on a copy.
     fn stop_if_outvoted(&mut self, own: &Own) {
         #[cfg(madsim)]
         if planted::has(Bug::CopiesOutvote) {
             self.agreed_at.clear();
         }
-        // A serving node with an older membership does not count. It may be a rolled-back sole voter, which stops once it has
-        // heard from this node.
+        // A serving node with an older membership does not count. It may be a rolled-back sole voter, which
+        // stops once it has heard from this node.
         let index = |membership: Option<LogId>| membership.map(|it| it.index);
         let serving = self.differing().find(|(_, it)| {
             it.prospect == Prospect::Serves && index(it.membership) >= index(own.committed_membership)
@@ -503,7 +526,8 @@ impl Participation {
     }
 
     fn act_on_comparison(&mut self, own: &Own, key: PublicKey, leader: NodeId, outcome: Outcome) {
-        // This node may have been excluded while it waited for the leader's reply. Its log then proves nothing.
+        // This node may have been excluded while it waited for the leader's reply. Its log then proves
+        // nothing.
         let may_accuse = self.stage != Stage::Diverged && self.may_learn(own, &self.proofs.known);
         match (outcome, self.process_of(&key)) {
             (Outcome::LeaderRolledBack, Some(Process { starts, boot, .. })) if may_accuse => {
@@ -537,8 +561,8 @@ impl Participation {
         self.proofs.known.insert(proof);
     }
 
-    /// Drops proofs of rollbacks until their number is within the limit. Proofs against removed nodes go first, then those
-    /// against the node that has the most.
+    /// Drops proofs of rollbacks until their number is within the limit. Proofs against removed nodes go
+    /// first, then those against the node that has the most.
     fn forget_old_proofs(&mut self, own: &Own) {
         let known = &mut self.proofs.known;
         while known.len() > PROOFS_MAX_COUNT {
@@ -551,8 +575,8 @@ impl Participation {
         }
     }
 
-    /// Returns the actions to take if the rollback proofs have changed since `before`: store them, disconnect the nodes that are
-    /// no longer accepted, and send and log any new proofs.
+    /// Returns the actions to take if the rollback proofs have changed since `before`: store them, disconnect
+    /// the nodes that are no longer accepted, and send and log any new proofs.
     fn follow_up(&mut self, own: &Own, before: &Proofs) -> Vec<Action> {
         if self.proofs == *before {
             return Vec::new();

@@ -1,8 +1,8 @@
 //! Classifies each member by whether it responds to the leader, and whether it has caught up.
 //!
 //! # Invariants
-//! A member has caught up if it has applied the commit index of a few seconds ago, and has disk space. Its lag is not measured
-//! in entries, because a few entries can hold all the data.
+//! A member has caught up if it has applied the commit index of a few seconds ago, and has disk space. Its
+//! lag is not measured in entries, because a few entries can hold all the data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,16 +14,17 @@ use aspen_store::testing::planted::{self, Bug};
 use super::report::Condition;
 use super::view::Contact;
 
-/// How far a member may lag and still count as caught up: it must have applied what the leader had committed this long ago. The
-/// margin allows for a slow link, and for the age of the member's last report. `Contacts::update` has the other conditions.
+/// How far a member may lag and still count as caught up: it must have applied what the leader had committed
+/// this long ago. The margin allows for a slow link, and for the age of the member's last report.
+/// `Contacts::update` has the other conditions.
 pub const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
 
 /// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.
 /// A voter that comes and goes would weaken the quorum.
 const PROMOTION_AFTER: Duration = Duration::from_secs(3);
 
-/// Time without an answer after which a member counts as unresponsive. If two election timeouts are longer than this, they are
-/// the limit instead. No member is removed only because it is unresponsive.
+/// Time without an answer after which a member counts as unresponsive. If two election timeouts are longer
+/// than this, they are the limit instead. No member is removed only because it is unresponsive.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// One sample of the leader's commit index, its disk, and each member's replication progress.
@@ -48,25 +49,27 @@ pub struct Progress {
     pub condition: Condition,
 }
 
-/// What the leader remembers between samples in order to classify its members: its recent commit indexes, and since when each
-/// member has been caught up.
+/// What the leader remembers between samples in order to classify its members: its recent commit indexes, and
+/// since when each member has been caught up.
 #[derive(Default)]
 pub struct Contacts {
-    /// The leader's sampled commit indexes, oldest first. Of the samples older than `CAUGHT_UP_WITHIN`, only the newest is kept.
+    /// The leader's sampled commit indexes, oldest first. Of the samples older than `CAUGHT_UP_WITHIN`, only
+    /// the newest is kept.
     commits: VecDeque<(Duration, u64)>,
     members: BTreeMap<NodeId, Known>,
 }
 
 struct Known {
     since: Duration,
-    /// The leader's commit index at the time when it first saw this member. The member must reach at least this index to count
-    /// as caught up, even if that entry was committed within the last `CAUGHT_UP_WITHIN`.
+    /// The leader's commit index at the time when it first saw this member. The member must reach at least
+    /// this index to count as caught up, even if that entry was committed within the last `CAUGHT_UP_WITHIN`.
     first_index: u64,
     caught_up_since: Option<Duration>,
 }
 
 impl Contacts {
-    /// Takes the leader's next observation, and returns for each member whether it responds and has stayed caught up.
+    /// Takes the leader's next observation, and returns for each member whether it responds and has stayed
+    /// caught up.
     pub fn update(&mut self, sample: &Sample) -> BTreeMap<NodeId, Contact> {
         let Sample { now, election_timeout, committed_index, .. } = *sample;
         self.commits.push_back((now, committed_index));
@@ -109,7 +112,8 @@ mod tests {
         DiskStatus { state, free_bytes: None, reserve_bytes: None, sync_ms: 0 }
     }
 
-    /// The contacts of a member in each of 20 seconds. `at` returns the commit index and the member's progress.
+    /// The contacts of a member in each of 20 seconds. `at` returns the commit index and the member's
+    /// progress.
     fn contacts(leader: DiskState, at: impl Fn(u64) -> (u64, Progress)) -> Vec<Contact> {
         let mut contacts = Contacts::default();
         let update = |second| {

@@ -1,7 +1,7 @@
 //! Asserts the invariants that `next_step.rs` and `lists.rs` state, on each decision that they make.
 //!
-//! Each assertion relates a decision to the inputs from which it was made. None may assume anything about those inputs,
-//! because they come from peers and from the disk.
+//! Each assertion relates a decision to the inputs from which it was made. None may assume anything about
+//! those inputs, because they come from peers and from the disk.
 
 use super::step::{Step, Why};
 use super::view::{Contact, Seen, View};

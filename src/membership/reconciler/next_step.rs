@@ -1,14 +1,15 @@
-//! Chooses the next membership change, as a pure function of the leader's view. The goal is the membership that the member lists
-//! in the settings declare, or that an operator has requested.
+//! Chooses the next membership change, as a pure function of the leader's view. The goal is the membership
+//! that the member lists in the settings declare, or that an operator has requested.
 //!
 //! # Invariants
 //!
-//! - No member is removed only because it is unresponsive. Its removal must have been requested, its machine must have joined
-//!   again, or it must have been taken off the member lists.
-//! - Taking a voter off the lists removes it only in two cases: a listed learner replaces it, or the lists name fewer voters
-//!   than have joined through them. So a mistyped entry removes no member, and only a shorter list lowers the number of failures
-//!   that the cluster survives.
-//! - After a promotion that results in three or more voters, the cluster survives the loss of the promoted node.
+//! - No member is removed only because it is unresponsive. Its removal must have been requested, its machine
+//!   must have joined again, or it must have been taken off the member lists.
+//! - Taking a voter off the lists removes it only in two cases: a listed learner replaces it, or the lists
+//!   name fewer voters than have joined through them. So a mistyped entry removes no member, and only a
+//!   shorter list lowers the number of failures that the cluster survives.
+//! - After a promotion that results in three or more voters, the cluster survives the loss of the promoted
+//!   node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +22,8 @@ use super::step::{Step, Why};
 use super::verdict::{self, HEALINGS_FREE_COUNT};
 use super::view::{Contact, Seen, View};
 
-/// Default host names of freshly installed systems. Many machines share them, so two members with such a name are not assumed to
-/// run on the same machine.
+/// Default host names of freshly installed systems. Many machines share them, so two members with such a name
+/// are not assumed to run on the same machine.
 const DEFAULT_HOST_NAMES: [&str; 10] = [
     "",
     "localhost",
@@ -36,7 +37,8 @@ const DEFAULT_HOST_NAMES: [&str; 10] = [
     "raspberrypi",
 ];
 
-/// Returns the membership step that is due, if any, and findings that tell the operator what the reconciler waits for.
+/// Returns the membership step that is due, if any, and findings that tell the operator what the reconciler
+/// waits for.
 pub fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
     let mut plan = Plan { view, findings: Vec::new(), successors: BTreeSet::new() };
     let steps = [plan.completion(), plan.superseded(), plan.dropped(), plan.promotion()];
@@ -71,8 +73,8 @@ impl<'a> Plan<'a> {
         self.findings.push(Finding::new(Severity::Note, "membership_changes", message, action));
     }
 
-    /// Returns the learners that are waiting to be promoted to voters. Learners that are leaving, or that are reserved to
-    /// replace a particular voter, are left out.
+    /// Returns the learners that are waiting to be promoted to voters. Learners that are leaving, or that are
+    /// reserved to replace a particular voter, are left out.
     fn candidates(&self) -> Vec<&'a Seen> {
         let view = self.view;
         let is_free =
@@ -96,8 +98,8 @@ impl<'a> Plan<'a> {
         view.departures.iter().find_map(|(old, successor)| {
             let old = view.members.get(old)?;
             let remove = |new| Some(Step::Remove { old: vec![old.id], new, why: Why::Requested });
-            // A removal without a replacement is finished here only if the member is no longer a voter. If it still is, the
-            // removal was interrupted before it changed anything, and is not resumed.
+            // A removal without a replacement is finished here only if the member is no longer a voter. If it
+            // still is, the removal was interrupted before it changed anything, and is not resumed.
             let Some(new) = successor else { return remove(None).filter(|_| !view.votes(old)) };
             let new = view.members.get(new)?;
             if view.votes(new) {
@@ -111,8 +113,9 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Returns the step that removes an unresponsive member whose machine has joined again with a new key, if that is possible
-    /// now. The new member takes over the old one's vote. If the step must wait, adds a finding that says why.
+    /// Returns the step that removes an unresponsive member whose machine has joined again with a new key, if
+    /// that is possible now. The new member takes over the old one's vote. If the step must wait, adds a
+    /// finding that says why.
     fn superseded(&mut self) -> Option<Step> {
         let view = self.view;
         for new in self.candidates().into_iter().filter(|new| new.machine.entry.is_some()) {
@@ -157,8 +160,8 @@ impl<'a> Plan<'a> {
         step
     }
 
-    /// Returns the step that removes members that the operator has taken off the voters' member lists, if such a step is safe
-    /// now. Adds findings for the removals that must wait.
+    /// Returns the step that removes members that the operator has taken off the voters' member lists, if
+    /// such a step is safe now. Adds findings for the removals that must wait.
     fn dropped(&mut self) -> Option<Step> {
         let view = self.view;
         let setting = self.view.setting();
@@ -208,8 +211,8 @@ impl<'a> Plan<'a> {
         #[cfg(madsim)]
         let excess = if planted::has(Bug::RemovedBeforeSuccessor) { ready.len() } else { excess };
         let old: Vec<NodeId> = ready.iter().take(excess).map(|old| old.id).collect();
-        // The operator may switch off a voter at any time once it is off the lists. So the responsive voters that are still
-        // listed must form a majority by themselves.
+        // The operator may switch off a voter at any time once it is off the lists. So the responsive voters
+        // that are still listed must form a majority by themselves.
         let staying = view.voting().filter(|voter| voter.answers() && !view.is_dropped(voter)).count();
         let (until, action) = if old.is_empty() {
             ("a declared machine takes its place", "start the new machine, or correct the list")
@@ -255,8 +258,8 @@ impl<'a> Plan<'a> {
         None
     }
 
-    /// Adds findings for two mismatches that the reconciler does not resolve itself: machines in the configured member lists
-    /// that are not members, and members that those lists omit.
+    /// Adds findings for two mismatches that the reconciler does not resolve itself: machines in the
+    /// configured member lists that are not members, and members that those lists omit.
     fn report_lists(&mut self) {
         let view = self.view;
         let setting = self.view.setting();
@@ -293,7 +296,8 @@ impl<'a> Plan<'a> {
 
 /// Whether the members `old` and `new` run on the same machine.
 ///
-/// If both have an entry in the configured member lists, those entries must be equal. Otherwise both of these must hold:
+/// If both have an entry in the configured member lists, those entries must be equal. Otherwise both of these
+/// must hold:
 ///
 /// - `new` is the only responsive member with the name of `old`, or the only one with its addresses.
 /// - `new` is waiting to become a voter, or `old` is marked for removal.

@@ -1,9 +1,10 @@
-//! The part of a member's status report that the leader's reconciler uses: the member's settings, applied index and disk status.
+//! The part of a member's status report that the leader's reconciler uses: the member's settings, applied
+//! index and disk status.
 
 use aspen_model::{Declaration, DiskState, DiskStatus, NodeReport};
 
-/// The finding code that a member reports when it refuses entries or a snapshot for lack of disk space. The leader matches on
-/// this code, so it must stay stable.
+/// The finding code that a member reports when it refuses entries or a snapshot for lack of disk space. The
+/// leader matches on this code, so it must stay stable.
 pub const NO_DISK_SPACE: &str = "no_disk_space";
 
 /// The part of a member's report that the reconciler acts on.
@@ -13,13 +14,15 @@ pub struct Report {
     pub condition: Condition,
 }
 
-/// A member's applied index and disk status, as it has reported them. A missing value does not make the member count as behind
-/// or out of space. Its report may just have timed out on a link that is busy replicating the log.
+/// A member's applied index and disk status, as it has reported them. A missing value does not make the
+/// member count as behind or out of space. Its report may just have timed out on a link that is busy
+/// replicating the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Condition {
     pub applied_index: Option<u64>,
     pub disk: Option<DiskStatus>,
-    /// Whether the member reports the finding [`NO_DISK_SPACE`]. It can do so without a full disk, if a snapshot does not fit.
+    /// Whether the member reports the finding [`NO_DISK_SPACE`]. It can do so without a full disk, if a
+    /// snapshot does not fit.
     pub refuses_data: bool,
 }
 
@@ -31,7 +34,8 @@ impl From<&NodeReport> for Report {
             disk: report.disk,
             refuses_data: vitals.is_some_and(|it| it.findings.iter().any(|it| it.code == NO_DISK_SPACE)),
         };
-        // A member that runs an older release does not report what its settings declare, so an empty `Declaration` is used for it.
+        // A member that runs an older release does not report what its settings declare, so an empty
+        // `Declaration` is used for it.
         Self { declaration: vitals.and_then(|it| it.declaration.clone()).unwrap_or_default(), condition }
     }
 }
@@ -42,9 +46,9 @@ impl Condition {
         self.applied_index.is_some_and(|applied| applied < index)
     }
 
-    /// Whether the member lacks disk space. True if it refuses replicated data, or if its disk is so full that it would refuse
-    /// writes that the leader's disk accepts. The comparison with the leader lets a cluster replace members even if all its
-    /// disks are full.
+    /// Whether the member lacks disk space. True if it refuses replicated data, or if its disk is so full
+    /// that it would refuse writes that the leader's disk accepts. The comparison with the leader lets a
+    /// cluster replace members even if all its disks are full.
     pub fn lacks_space(&self, leader: &DiskStatus) -> bool {
         self.refuses_data || self.disk.is_some_and(|disk| fullness(&disk) > fullness(leader))
     }

@@ -1,4 +1,5 @@
-//! The membership changes (steps) that the leader's reconciler can make, and the machine records that it commits before each.
+//! The membership changes (steps) that the leader's reconciler can make, and the machine records that it
+//! commits before each.
 
 use std::fmt;
 
@@ -8,11 +9,13 @@ use aspen_store::mvcc::machine::Machine;
 use super::view::View;
 use crate::application::{Cause, returns_to_vote};
 
-/// How many timestamps of past healings are kept for each machine. A healing is a machine's replacement of its node ID. The
-/// required pause between healings grows with the number of recent ones, so this limit also caps that pause.
+/// How many timestamps of past healings are kept for each machine. A healing is a machine's replacement of
+/// its node ID. The required pause between healings grows with the number of recent ones, so this limit also
+/// caps that pause.
 pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
 
-/// A change that the leader's reconciler makes to move the cluster towards its declared or requested membership.
+/// A change that the leader's reconciler makes to move the cluster towards its declared or requested
+/// membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     FinishJoint,
@@ -43,8 +46,8 @@ pub enum Why {
 }
 
 impl Step {
-    /// Converts this step to the equivalent `MembershipChange` that an operator could request. Returns `None` for `FinishJoint`
-    /// and `TransferLeadership`.
+    /// Converts this step to the equivalent `MembershipChange` that an operator could request. Returns `None`
+    /// for `FinishJoint` and `TransferLeadership`.
     pub fn change(&self) -> Option<MembershipChange> {
         let (promote, remove) = match self {
             Self::FinishJoint | Self::TransferLeadership => return None,
@@ -55,8 +58,8 @@ impl Step {
         Some(MembershipChange { promote, remove, ..MembershipChange::default() })
     }
 
-    /// Whether this step only finishes a membership change that was begun earlier. The request that began that change may still
-    /// be running.
+    /// Whether this step only finishes a membership change that was begun earlier. The request that began
+    /// that change may still be running.
     pub fn is_completion(&self) -> bool {
         matches!(
             self,
@@ -74,8 +77,8 @@ impl Step {
         }
     }
 
-    /// Returns the updated `Machine` records that must be committed before this step runs. Only a removal has any. The records
-    /// tell a later leader that the reconciler removed these members, and not an operator.
+    /// Returns the updated `Machine` records that must be committed before this step runs. Only a removal has
+    /// any. The records tell a later leader that the reconciler removed these members, and not an operator.
     pub fn records(&self, view: &View) -> Vec<(PublicKey, Machine)> {
         let Self::Remove { old, why, .. } = self else { return Vec::new() };
         let mut records = Vec::new();
@@ -84,8 +87,9 @@ impl Step {
             let mut healed_at_ms = [&old.machine.healed_at_ms[..], &[view.now_ms]].concat();
             healed_at_ms.drain(..healed_at_ms.len().saturating_sub(HEALINGS_KEPT_COUNT));
             match why {
-                // An earlier attempt has already recorded this change of ID, and may have made the member a learner. The stored
-                // `returns_to_vote` is kept, because the member's present role no longer shows whether it was a voter.
+                // An earlier attempt has already recorded this change of ID, and may have made the member a
+                // learner. The stored `returns_to_vote` is kept, because the member's present role no longer
+                // shows whether it was a voter.
                 Why::Applied(_) if returns_to_vote(&machine, view.now_ms).is_some() => {}
                 Why::Applied(_) => {
                     let returns_to_vote = Some(view.votes(old) || old.wants_vote());

@@ -19,7 +19,8 @@ fn id(n: u8) -> NodeId {
     NodeId(n.into())
 }
 
-/// Steady members, of which the first `voters` vote and the others want to. Each was restarted since it joined.
+/// Steady members, of which the first `voters` vote and the others want to. Each was restarted since it
+/// joined.
 fn cluster(voters: u8, members: u8) -> View {
     let seen = |n| Seen {
         id: id(n),

@@ -1,13 +1,15 @@
-//! Decides how the leader answers a machine that asks for a new node ID, for example after a data loss. The decision is a pure
-//! function of the request, the leader's view, and the `Dossier` about the machine.
+//! Decides how the leader answers a machine that asks for a new node ID, for example after a data loss. The
+//! decision is a pure function of the request, the leader's view, and the `Dossier` about the machine.
 //!
 //! # Invariants
 //!
-//! - A machine is admitted only once no member has its public key, or the node ID that is stored in its data directory.
-//! - A machine is never admitted if its committed entries conflict with the leader's log. Its files therefore stay in place.
+//! - A machine is admitted only once no member has its public key, or the node ID that is stored in its data
+//!   directory.
+//! - A machine is never admitted if its committed entries conflict with the leader's log. Its files therefore
+//!   stay in place.
 //! - A machine with data is admitted only if this cluster's history has admitted its key or its ID before.
-//! - A member is not replaced while another process answers under its ID. If the asking machine has data, it is told that it is
-//!   a copy.
+//! - A member is not replaced while another process answers under its ID. If the asking machine has data, it
+//!   is told that it is a copy.
 //! - A key that an operator has removed returns only with a join ticket and an empty data directory.
 
 use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
@@ -19,10 +21,12 @@ use super::step::{HEALINGS_KEPT_COUNT, Step, Why};
 use super::view::{Contact, Seen, View};
 use crate::application::{Application, ApplyCall, Cause, Decision, RETURNS_WITHIN_MS, returns_to_vote};
 
-/// The period over which a machine's replacements of its node ID (healings) are counted, to slow down a machine that heals repeatedly.
+/// The period over which a machine's replacements of its node ID (healings) are counted, to slow down a
+/// machine that heals repeatedly.
 const HEALINGS_WINDOW_MS: u64 = 60 * 60 * 1_000;
 
-/// How often a machine may get a new ID within `HEALINGS_WINDOW_MS` without a pause. A reinstallation may take a few attempts.
+/// How often a machine may get a new ID within `HEALINGS_WINDOW_MS` without a pause. A reinstallation may
+/// take a few attempts.
 pub(super) const HEALINGS_FREE_COUNT: usize = 3;
 
 const _: () = assert!(
@@ -39,23 +43,24 @@ pub const COPY_ACTION: &str = "stop the copy. To let it replace its original, st
 pub struct Dossier {
     /// If the machine's key belonged to a member that was removed, the last node ID of that member.
     pub former: Option<NodeId>,
-    /// Whether the node ID in the machine's data directory belongs to a removed member, whatever key that member had.
+    /// Whether the node ID in the machine's data directory belongs to a removed member, whatever key that
+    /// member had.
     pub is_owner_removed: bool,
     pub machine: Option<Machine>,
-    /// The node ID and the admission record of a machine that has been admitted but is not a member yet. Set only if the machine
-    /// has redeemed a ticket that is not revoked.
+    /// The node ID and the admission record of a machine that has been admitted but is not a member yet. Set
+    /// only if the machine has redeemed a ticket that is not revoked.
     pub pending: Option<(NodeId, Admitted)>,
     pub has_open_ticket: bool,
     /// Whether the leader's log contradicts the machine's last committed entry.
     pub has_diverged: bool,
-    /// Whether the leader has committed the asking machine's entire log ([`ApplyCall::whole_history`]), and the running hashes
-    /// of the two logs match.
+    /// Whether the leader has committed the asking machine's entire log ([`ApplyCall::whole_history`]), and
+    /// the running hashes of the two logs match.
     pub has_same_history: bool,
 }
 
 impl Dossier {
-    /// Whether the leader's history has ever admitted this machine. If not, the leader's cluster may be a fork from before the
-    /// machine joined.
+    /// Whether the leader's history has ever admitted this machine. If not, the leader's cluster may be a
+    /// fork from before the machine joined.
     fn knows_data(&self) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::HealsIntoFork) {
@@ -164,7 +169,8 @@ fn decide(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     if view.is_joint || view.is_departing(old) {
         return wait(("another membership change comes first".to_owned(), "wait for it".to_owned()));
     }
-    // A member that still answers is removed only if all voters answer and, if it votes, at least two other voters remain.
+    // A member that still answers is removed only if all voters answer and, if it votes, at least two other
+    // voters remain.
     let is_spare = view.voting().all(Seen::answers) && (!view.votes(old) || view.voting().count() > 2);
     if old.answers() && !is_spare || view.tolerance(&[], &[old.id]).is_none() {
         return wait(("too few other voters answer".to_owned(), "start them".to_owned()));
@@ -173,8 +179,9 @@ fn decide(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         .map_or(Verdict::Take(Step::Remove { old: vec![old.id], new: None, why }), wait)
 }
 
-/// Decides on a request for a new node ID if the machine's data directory is diverged or a copy, or is suspected of that.
-/// Returns `None` for any other machine. `member` is the member that has the machine's key.
+/// Decides on a request for a new node ID if the machine's data directory is diverged or a copy, or is
+/// suspected of that. Returns `None` for any other machine. `member` is the member that has the machine's
+/// key.
 fn judge_data(
     member: Option<&Seen>,
     application: &Application,
@@ -205,11 +212,12 @@ fn judge_data(
     (application.cause == Cause::Disputed).then_some(Verdict::Answer(Decision::Member))
 }
 
-/// Whether the machine that asks for a new ID runs on a copy of `member`'s data directory. It does if it has that member's data,
-/// and another process has answered as that member since the request arrived.
+/// Whether the machine that asks for a new ID runs on a copy of `member`'s data directory. It does if it has
+/// that member's data, and another process has answered as that member since the request arrived.
 ///
-/// `member.declaration` is set only if the member has answered the leader's latest poll. The leader polls only after it has
-/// collected the requests. So the answering process was still running after the asking process had started.
+/// `member.declaration` is set only if the member has answered the leader's latest poll. The leader polls
+/// only after it has collected the requests. So the answering process was still running after the asking
+/// process had started.
 fn is_copy_of(member: &Seen, application: &Application) -> bool {
     let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
@@ -217,12 +225,13 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         return false;
     }
     let has_its_data = match held.owner {
-        // The asking machine's data belongs to an earlier node ID. The machine counts as a copy, unless the member's present ID
-        // was assigned to this very machine.
+        // The asking machine's data belongs to an earlier node ID. The machine counts as a copy, unless the
+        // member's present ID was assigned to this very machine.
         Some((id, _)) if id != member.id => {
             member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
         }
-        // A request with `NoLeader` is no sign of a copy, because the member itself sends one when it hears no leader.
+        // A request with `NoLeader` is no sign of a copy, because the member itself sends one when it hears
+        // no leader.
         _ => cause != Cause::NoLeader,
     };
     let is_other_process = member.boot.is_some() && member.boot != refused_boot;
@@ -233,8 +242,8 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         && member.answers()
 }
 
-/// Decides whether to admit a machine whose public key belongs to no current member. The result also says what entitles an
-/// admitted machine to join: its key or its join ticket.
+/// Decides whether to admit a machine whose public key belongs to no current member. The result also says
+/// what entitles an admitted machine to join: its key or its join ticket.
 fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, .. } = *application;
     let by_key = |wants_vote| Verdict::Admit { wants_vote, by_ticket: false };
@@ -252,8 +261,8 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
         if let Some(votes) = released.and_then(|machine| returns_to_vote(machine, view.now_ms)) {
             return by_key(votes);
         }
-        // A member that `recover` removed may return only with an empty data directory. Otherwise it would bring back data from
-        // before the recovery.
+        // A member that `recover` removed may return only with an empty data directory. Otherwise it would
+        // bring back data from before the recovery.
         let is_lost = cause == Cause::Empty && view.declarations().any(|it| it.lost.contains(&former));
         if released.is_none() && !is_lost {
             let is_readmitted = dossier.has_open_ticket && cause == Cause::Empty;
@@ -271,15 +280,16 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
     }
 }
 
-/// The times within the last hour at which a member's machine has replaced its node ID. Future times come from a wrong clock,
-/// and are left out.
+/// The times within the last hour at which a member's machine has replaced its node ID. Future times come
+/// from a wrong clock, and are left out.
 pub(super) fn healings(view: &View, member: &Seen) -> impl Iterator<Item = u64> {
     let recent = view.now_ms.saturating_sub(HEALINGS_WINDOW_MS)..=view.now_ms;
     member.machine.healed_at_ms.iter().copied().filter(move |at| recent.contains(at))
 }
 
-/// Returns why the machine of the member `old` may not get a new node ID now, and the advice for the operator. Either `healing`
-/// is off, or the machine has replaced its ID too often recently. Returns `None` if neither applies.
+/// Returns why the machine of the member `old` may not get a new node ID now, and the advice for the
+/// operator. Either `healing` is off, or the machine has replaced its ID too often recently. Returns `None`
+/// if neither applies.
 pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option<(String, String)> {
     if forbids_healing || view.declarations().any(|it| it.forbids_healing) {
         let action =
@@ -321,7 +331,8 @@ fn check_verdict(view: &View, application: &Application, dossier: &Dossier, verd
     }
 }
 
-/// An admitted machine gives up its data files, so the assertions that protect them also run in release builds.
+/// An admitted machine gives up its data files, so the assertions that protect them also run in release
+/// builds.
 fn check_admission(view: &View, application: &Application, dossier: &Dossier) {
     assert!(!dossier.has_diverged, "a diverged machine is never admitted");
     assert!(

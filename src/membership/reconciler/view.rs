@@ -13,11 +13,13 @@ use aspen_store::mvcc::machine::Machine;
 /// `aspen doctor` searches for this text, also in the findings of released nodes. It must stay stable.
 pub const NODE_LABEL: &str = "node ";
 
-/// How responsive and up to date a member is, as the leader sees it. The variants are ordered from worst to best.
+/// How responsive and up to date a member is, as the leader sees it. The variants are ordered from worst to
+/// best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
     Silent,
-    /// The member has not answered within an election timeout, but has not been unresponsive for long enough to count as `Silent`.
+    /// The member has not answered within an election timeout, but has not been unresponsive for long enough
+    /// to count as `Silent`.
     #[default]
     Doubtful,
     Answers,
@@ -36,8 +38,8 @@ pub struct Seen {
     pub admitted: Option<Admitted>,
     /// The boot ID of the member's last process that the leader has accepted.
     pub boot: Option<u64>,
-    /// What the member's settings declare, such as its name and its member list. `None` if the member has not answered the
-    /// leader's latest poll.
+    /// What the member's settings declare, such as its name and its member list. `None` if the member has not
+    /// answered the leader's latest poll.
     pub declaration: Option<Declaration>,
     pub machine: Machine,
 }
@@ -51,8 +53,8 @@ impl Seen {
         self.contact >= Contact::Answers
     }
 
-    /// Whether this member should be promoted to a voter. True if it joined in order to become one. Also true if it was a voter
-    /// before an unfinished removal, whose purpose was to give its machine a new ID.
+    /// Whether this member should be promoted to a voter. True if it joined in order to become one. Also true
+    /// if it was a voter before an unfinished removal, whose purpose was to give its machine a new ID.
     pub fn wants_vote(&self) -> bool {
         self.admitted.is_some_and(|admitted| admitted.wants_vote)
             || self.machine.has_released(self.id) && self.machine.returns_to_vote == Some(true)
@@ -63,7 +65,8 @@ impl Seen {
     }
 }
 
-/// The cluster as its leader sees it in one round of the reconciler. The reconciler chooses the next membership change from this view.
+/// The cluster as its leader sees it in one round of the reconciler. The reconciler chooses the next
+/// membership change from this view.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub leader: NodeId,
@@ -73,8 +76,8 @@ pub struct View {
     pub members: BTreeMap<NodeId, Seen>,
     /// Members that are to leave, each with the node that replaces it.
     pub departures: BTreeMap<NodeId, Option<NodeId>>,
-    /// The nodes that this leader has admitted because the voters' member lists named them. This is remembered because a node
-    /// may be taken off the lists before it joins.
+    /// The nodes that this leader has admitted because the voters' member lists named them. This is
+    /// remembered because a node may be taken off the lists before it joins.
     pub admitted_by_list: BTreeSet<NodeId>,
     pub now_ms: u64,
 }
@@ -84,9 +87,10 @@ impl View {
         self.voters.contains(&member.id)
     }
 
-    /// Whether a requested removal of `member` has begun to change the membership. If the request names a replacement, that is
-    /// once the replacement is a member. Otherwise it is once `member` is no longer a voter. The recorded request alone does not
-    /// count, because the leader may have failed right after recording it.
+    /// Whether a requested removal of `member` has begun to change the membership. If the request names a
+    /// replacement, that is once the replacement is a member. Otherwise it is once `member` is no longer a
+    /// voter. The recorded request alone does not count, because the leader may have failed right after
+    /// recording it.
     pub fn is_departing(&self, member: &Seen) -> bool {
         self.departures.get(&member.id).is_some_and(|successor| match successor {
             Some(new) => self.members.contains_key(new),
@@ -98,8 +102,8 @@ impl View {
         self.members.values().filter(|member| self.votes(member))
     }
 
-    /// Returns how many more voters could fail without losing the quorum, once `promoted` are voters and `removed` are gone.
-    /// Returns `None` if the responsive voters would not be a majority.
+    /// Returns how many more voters could fail without losing the quorum, once `promoted` are voters and
+    /// `removed` are gone. Returns `None` if the responsive voters would not be a majority.
     pub fn tolerance(&self, promoted: &[NodeId], removed: &[NodeId]) -> Option<usize> {
         let voters = || self.voters.iter().chain(promoted).filter(|id| !removed.contains(id));
         voters().filter(|id| self.members[id].answers()).count().checked_sub(voters().count() / 2 + 1)

@@ -1,35 +1,39 @@
 //! Decides whether a member stops after it has heard that `aspen-node recover` ran on another member.
 //!
-//! A recovery assumes that the old cluster is lost. So the member stops unless it has evidence to the contrary, such as a quorum
-//! at the time of the recovery.
+//! A recovery assumes that the old cluster is lost. So the member stops unless it has evidence to the
+//! contrary, such as a quorum at the time of the recovery.
 //!
-//! All times are by this machine's clock, and the time of the recovery is computed from its reported age. But a clock without a
-//! battery stands still during a power cut, which can make a time from before the recovery look later than the recovery. So a
-//! time that an earlier process stored counts only if it also agrees with the recovered node's clock.
+//! All times are by this machine's clock, and the time of the recovery is computed from its reported age. But
+//! a clock without a battery stands still during a power cut, which can make a time from before the recovery
+//! look later than the recovery. So a time that an earlier process stored counts only if it also agrees with
+//! the recovered node's clock.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// The clock skew that is tolerated when a time stored by an earlier process of this node is compared with the time of a
-/// recovery. The recovered node's clock may be ahead by this much. The tolerance is safe, because no operator runs `recover`
-/// this soon after a power cut.
+/// The clock skew that is tolerated when a time stored by an earlier process of this node is compared with
+/// the time of a recovery. The recovered node's clock may be ahead by this much. The tolerance is safe,
+/// because no operator runs `recover` this soon after a power cut.
 const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 
-/// Whether a member stops or keeps serving after `aspen-node recover` has run on another member. A decision only moves forward,
-/// in the order of the variants. It is stored on disk and sent to peers, so its format must stay stable.
+/// Whether a member stops or keeps serving after `aspen-node recover` has run on another member. A decision
+/// only moves forward, in the order of the variants. It is stored on disk and sent to peers, so its format
+/// must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Decision {
     /// The member does not decide yet, because its cluster may just be electing a leader.
     Wait,
-    /// The member asks the others before it stops, because one of them may know that the cluster was not lost.
+    /// The member asks the others before it stops, because one of them may know that the cluster was not
+    /// lost.
     Ask,
     Stop,
     /// The member keeps serving, and so does every member that hears of this decision.
     Keep,
 }
 
-/// What a member knows about its cluster at the time of another member's recovery. The member decides from this whether to stop.
+/// What a member knows about its cluster at the time of another member's recovery. The member decides from
+/// this whether to stop.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Evidence<'a> {
     pub recovered_at_ms: u64,
@@ -39,13 +43,14 @@ pub(super) struct Evidence<'a> {
     pub was_running: bool,
     /// The times during which this member has seen a quorum.
     pub quorum_ms: &'a [RangeInclusive<u64>],
-    /// Whether this member has seen a quorum so recently that its cluster may just be electing a new leader. A successful
-    /// election now would extend the last span of `quorum_ms`, instead of starting a new one.
+    /// Whether this member has seen a quorum so recently that its cluster may just be electing a new leader.
+    /// A successful election now would extend the last span of `quorum_ms`, instead of starting a new one.
     pub is_quorum_recent: bool,
-    /// When this node last saw a new process with the recovered node's key connect as a member. A time after the recovery shows that
-    /// `recover` ran on a copy of that node's data directory.
+    /// When this node last saw a new process with the recovered node's key connect as a member. A time after
+    /// the recovery shows that `recover` ran on a copy of that node's data directory.
     pub original_seen_at_ms: Option<u64>,
-    /// Whether `original_seen_at_ms` was recorded by this process, and not by an earlier process of this node.
+    /// Whether `original_seen_at_ms` was recorded by this process, and not by an earlier process of this
+    /// node.
     pub has_seen_original: bool,
     /// Whether this cluster has removed the recovered node.
     pub is_removed: bool,

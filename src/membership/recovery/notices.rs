@@ -1,5 +1,5 @@
-//! The notices with which nodes tell each other about runs of `aspen-node recover`, and which of them the receiver accepts.
-//! Their format must stay stable.
+//! The notices with which nodes tell each other about runs of `aspen-node recover`, and which of them the
+//! receiver accepts. Their format must stay stable.
 
 use aspen_model::{ClusterId, NodeId, PublicKey};
 use serde::{Deserialize, Serialize};
@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::decision::Decision;
 use super::record::{Heard, RECOVERIES_MAX_COUNT, Record, Recovery};
 
-/// The maximum size of one signed message with all of a node's notices about runs of `aspen-node recover`. One notice takes less
-/// than 128 bytes.
+/// The maximum size of one signed message with all of a node's notices about runs of `aspen-node recover`.
+/// One notice takes less than 128 bytes.
 pub const NOTICES_MAX_BYTES: u64 = 128 * (2 * RECOVERIES_MAX_COUNT as u64 + 2);
 
-/// The message in which a node tells a peer about runs of `aspen-node recover`: its own, and those that it has heard of.
+/// The message in which a node tells a peer about runs of `aspen-node recover`: its own, and those that it
+/// has heard of.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Notices {
     cluster_id: ClusterId,
@@ -26,7 +27,8 @@ struct Notice {
 }
 
 impl Notices {
-    /// Builds the notices that a node sends, one for each recovery in its `record`. `cluster_id` is the node's current cluster.
+    /// Builds the notices that a node sends, one for each recovery in its `record`. `cluster_id` is the
+    /// node's current cluster.
     pub fn of(record: &Record, cluster_id: ClusterId, now_ms: u64) -> Self {
         let own = record.own.keys().map(|it| (*it, it.at_ms, Decision::Wait));
         let heard = record.heard.iter().map(|(it, heard)| (*it, heard.at_ms, heard.decision));
@@ -35,11 +37,11 @@ impl Notices {
         Self { cluster_id, notices: own.chain(heard).map(notice).collect() }
     }
 
-    /// Merges the recoveries in these notices, which the member `author` has sent, into this node's `record`. Only recoveries of
-    /// nodes from this node's cluster (`own`) are merged.
+    /// Merges the recoveries in these notices, which the member `author` has sent, into this node's `record`.
+    /// Only recoveries of nodes from this node's cluster (`own`) are merged.
     ///
-    /// If `author` has itself left that cluster through a recovery, only its own recoveries are merged, and the last of them is
-    /// returned. Otherwise returns `None`.
+    /// If `author` has itself left that cluster through a recovery, only its own recoveries are merged, and
+    /// the last of them is returned. Otherwise returns `None`.
     pub(super) fn note_in(
         &self,
         record: &mut Record,
@@ -64,9 +66,9 @@ impl Notices {
         last.filter(|_| has_left)
     }
 
-    /// Checks whether `author`, the sender of these notices, still runs on the data of a cluster that this node has left through
-    /// a recovery. If so, returns its node ID in that cluster, and whether it has stopped serving. This also applies if `author`
-    /// has been recovered from that cluster too.
+    /// Checks whether `author`, the sender of these notices, still runs on the data of a cluster that this
+    /// node has left through a recovery. If so, returns its node ID in that cluster, and whether it has
+    /// stopped serving. This also applies if `author` has been recovered from that cluster too.
     pub(super) fn old_member(&self, record: &Record, author: PublicKey) -> Option<(NodeId, bool)> {
         let is_of = |from| self.cluster_id == from || self.notices.iter().any(|it| it.recovery.from == from);
         let mut lost = record.own.iter().filter(|(own, _)| is_of(own.from)).flat_map(|(_, lost)| lost);

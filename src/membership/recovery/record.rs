@@ -1,5 +1,5 @@
-//! What a node stores about runs of `aspen-node recover`, on itself or on other nodes. Also holds the periods during which its
-//! cluster had a quorum.
+//! What a node stores about runs of `aspen-node recover`, on itself or on other nodes. Also holds the periods
+//! during which its cluster had a quorum.
 //!
 //! These types are on disk, and must stay stable.
 
@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::decision::Decision;
 
-/// A node remembers at most this many of its own recoveries, and at most this many recoveries of other nodes. Few clusters ever
-/// see a second recovery.
+/// A node remembers at most this many of its own recoveries, and at most this many recoveries of other nodes.
+/// Few clusters ever see a second recovery.
 pub(super) const RECOVERIES_MAX_COUNT: usize = 16;
 
-/// The maximum number of time spans with a quorum that a node remembers. Each start of the node begins a new span. This many
-/// spans fit into one disk block.
+/// The maximum number of time spans with a quorum that a node remembers. Each start of the node begins a new
+/// span. This many spans fit into one disk block.
 const SPANS_MAX_COUNT: usize = 256;
 
 /// One run of `aspen-node recover`.
@@ -32,7 +32,8 @@ pub struct Recovery {
     pub key: PublicKey,
 }
 
-/// Another member's recovery as this node has heard of it: when it ran, and whether this node stops because of it.
+/// Another member's recovery as this node has heard of it: when it ran, and whether this node stops because
+/// of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Heard {
     /// When the recovery took place, in milliseconds since 1970 by this machine's clock.
@@ -43,22 +44,22 @@ pub(super) struct Heard {
 /// All that a node stores about recoveries and about its cluster's quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Whether the node's settings listed the members when it last ran. Commands that run on a stopped node read no settings, so
-    /// they use this field to choose their advice for the operator.
+    /// Whether the node's settings listed the members when it last ran. Commands that run on a stopped node
+    /// read no settings, so they use this field to choose their advice for the operator.
     pub has_list: bool,
-    /// The recoveries that were run on this node. Each maps to the members that it removed, except those that have since joined
-    /// again with the same key.
+    /// The recoveries that were run on this node. Each maps to the members that it removed, except those that
+    /// have since joined again with the same key.
     pub(super) own: BTreeMap<Recovery, Vec<Peer>>,
     pub(super) heard: BTreeMap<Recovery, Heard>,
-    /// For each member, when this node last connected to a new process of that member. After this node restarts, every process
-    /// counts as new.
+    /// For each member, when this node last connected to a new process of that member. After this node
+    /// restarts, every process counts as new.
     pub(super) seen_at_ms: BTreeMap<PublicKey, u64>,
     pub(super) quorum_ms: Vec<RangeInclusive<u64>>,
 }
 
 impl Record {
-    /// Records that `aspen-node recover` is about to run on this node, and will remove the members in `lost`. The record takes
-    /// effect only once the node has left its old cluster.
+    /// Records that `aspen-node recover` is about to run on this node, and will remove the members in `lost`.
+    /// The record takes effect only once the node has left its old cluster.
     pub fn note_own(&mut self, recovery: Recovery, lost: Vec<Peer>) {
         self.own.retain(|earlier, _| earlier.from != recovery.from);
         if self.own.len() >= RECOVERIES_MAX_COUNT {
@@ -67,8 +68,8 @@ impl Record {
         self.own.insert(recovery, lost);
     }
 
-    /// Decides that this node keeps serving its cluster, despite all recoveries that it has heard of. Returns the recoveries
-    /// whose decision this changes.
+    /// Decides that this node keeps serving its cluster, despite all recoveries that it has heard of. Returns
+    /// the recoveries whose decision this changes.
     pub fn keep_cluster(&mut self) -> Vec<Recovery> {
         let stopping = self.heard.iter().filter(|(_, heard)| heard.decision != Decision::Keep);
         let stopping = stopping.map(|(recovery, _)| *recovery).collect();
@@ -81,7 +82,8 @@ impl Record {
         self.own.values().flatten()
     }
 
-    /// Returns the earliest recovery of another node for which this node's decision is `decision`, if there is one.
+    /// Returns the earliest recovery of another node for which this node's decision is `decision`, if there
+    /// is one.
     pub(super) fn with(&self, decision: Decision) -> Option<Recovery> {
         self.heard.iter().find(|(_, heard)| heard.decision == decision).map(|(recovery, _)| *recovery)
     }

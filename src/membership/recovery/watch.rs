@@ -1,5 +1,5 @@
-//! The state machine that decides whether this node must stop serving, because `aspen-node recover` on another member has
-//! replaced its cluster.
+//! The state machine that decides whether this node must stop serving, because `aspen-node recover` on
+//! another member has replaced its cluster.
 //!
 //! # Invariants
 //!
@@ -17,22 +17,25 @@ pub use super::findings::{CLUSTER_REPLACED, NODE_RECOVERED};
 use super::notices::Notices;
 use super::record::{Heard, Record, Recovery};
 
-/// How long this node keeps reporting a finding about a recovered node, or about a member of its own old cluster. The time
-/// counts from the last contact with that node, and is long enough for two polls to fail.
+/// How long this node keeps reporting a finding about a recovered node, or about a member of its own old
+/// cluster. The time counts from the last contact with that node, and is long enough for two polls to fail.
 const GONE_AFTER: Duration = Duration::from_secs(7);
 
-/// How often this node stores the time at which it last saw a quorum, while a member is disconnected. The interval is short
-/// because an operator might run `recover` on that member. The stored time then shows whether the cluster still had a quorum.
+/// How often this node stores the time at which it last saw a quorum, while a member is disconnected. The
+/// interval is short because an operator might run `recover` on that member. The stored time then shows
+/// whether the cluster still had a quorum.
 const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
 
-/// How often this node stores the time at which it last saw a quorum, while all members are connected. The interval can be long,
-/// because `recover` can then only run on a copy of a data directory.
+/// How often this node stores the time at which it last saw a quorum, while all members are connected. The
+/// interval can be long, because `recover` can then only run on a copy of a data directory.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// Whether this node keeps serving, given the runs of `aspen-node recover` that it has heard of. These are the states of a [`Watch`].
+/// Whether this node keeps serving, given the runs of `aspen-node recover` that it has heard of. These are
+/// the states of a [`Watch`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// The node keeps serving: it has heard of no recovery that requires it to stop or to ask the other members.
+    /// The node keeps serving: it has heard of no recovery that requires it to stop or to ask the other
+    /// members.
     #[default]
     Serving,
     /// The node has heard of a recovery, and grants no vote until it has asked the other members about it.
@@ -41,7 +44,8 @@ pub enum Stage {
     Stopped,
 }
 
-/// This node's clocks, key and membership at the moment of an event. The caller passes them to `Watch` with each event.
+/// This node's clocks, key and membership at the moment of an event. The caller passes them to `Watch` with
+/// each event.
 pub struct Own {
     /// The time of the event, on a monotonic clock.
     pub now: Instant,
@@ -68,15 +72,16 @@ pub enum Event<'a> {
         /// The time since this node last knew that a majority followed its leader, if it ever did.
         quorum_age_ms: Option<u64>,
     },
-    /// The node with this key has sent the recoveries that it has made or heard of. The cluster ID is that of the receiving node.
+    /// The node with this key has sent the recoveries that it has made or heard of. The cluster ID is that of
+    /// the receiving node.
     Stated(PublicKey, &'a Notices, ClusterId),
-    /// A poll about recoveries has ended: every member has answered or timed out. The value holds the recoveries that this node
-    /// knew when the poll began.
+    /// A poll about recoveries has ended: every member has answered or timed out. The value holds the
+    /// recoveries that this node knew when the poll began.
     Asked(&'a Round),
 }
 
-/// A copy of the recoveries that this node had heard of when it began a poll of the other members, with its decision on each. It
-/// shows which recoveries that poll has covered.
+/// A copy of the recoveries that this node had heard of when it began a poll of the other members, with its
+/// decision on each. It shows which recoveries that poll has covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round(BTreeMap<Recovery, Heard>);
 
@@ -84,26 +89,28 @@ pub struct Round(BTreeMap<Recovery, Heard>);
 pub struct Watch {
     record: Record,
     started_at: Instant,
-    /// The minimum time from this node's start until it may stop because of a recovery. The other members need that time to
-    /// answer. If `recover` ran on a copy of a node, the original node needs that time too.
+    /// The minimum time from this node's start until it may stop because of a recovery. The other members
+    /// need that time to answer. If `recover` ran on a copy of a node, the original node needs that time too.
     ask: Duration,
     /// The time without a leader after which this node considers its cluster's quorum lost.
     election_ms: u64,
     /// When this process last saw a quorum, in milliseconds since 1970.
     quorum_at_ms: Option<u64>,
-    /// For each member's key, the boot ID of the process that this node was last connected to. A different boot ID shows that
-    /// the member runs a new process.
+    /// For each member's key, the boot ID of the process that this node was last connected to. A different
+    /// boot ID shows that the member runs a new process.
     boots: BTreeMap<PublicKey, u64>,
     asked: Round,
     recovered_nodes: BTreeMap<Recovery, Instant>,
-    /// On a recovered node: when it last heard from each member of its old cluster, and whether that member had stopped.
+    /// On a recovered node: when it last heard from each member of its old cluster, and whether that member
+    /// had stopped.
     old_members: BTreeMap<NodeId, (Instant, bool)>,
 }
 
 impl Watch {
-    /// Creates the state machine from the node's stored `record`, and drops the recoveries that no longer apply. `cluster_id` is
-    /// the node's current cluster. Another node's recovery is kept only if that node was recovered from this cluster. A recovery
-    /// of this node is kept only if this node has actually left its old cluster.
+    /// Creates the state machine from the node's stored `record`, and drops the recoveries that no longer
+    /// apply. `cluster_id` is the node's current cluster. Another node's recovery is kept only if that node
+    /// was recovered from this cluster. A recovery of this node is kept only if this node has actually left
+    /// its old cluster.
     pub fn new(
         mut record: Record,
         cluster_id: Option<ClusterId>,
@@ -127,8 +134,9 @@ impl Watch {
         }
     }
 
-    /// Handles an event. Returns whether this node has changed its decision about a recovery, in which case the caller must
-    /// notify the members. Adopting `Keep` from another member's notice does not count as a change.
+    /// Handles an event. Returns whether this node has changed its decision about a recovery, in which case
+    /// the caller must notify the members. Adopting `Keep` from another member's notice does not count as a
+    /// change.
     pub fn step(&mut self, own: &Own, event: Event<'_>) -> bool {
         match event {
             Event::Checked { since_ms, connected, quorum_age_ms } => {
@@ -173,13 +181,14 @@ impl Watch {
         self.record.heard.keys().map(|recovery| recovery.key)
     }
 
-    /// The recoveries that this node has heard of so far, to pass back in `Event::Asked` once it has asked the members.
+    /// The recoveries that this node has heard of so far, to pass back in `Event::Asked` once it has asked
+    /// the members.
     pub fn round(&self) -> Round {
         Round(self.record.heard.clone())
     }
 
-    /// Whether the recovery record has changed enough to be written to disk again. `saved` is the version that was last written.
-    /// `is_complete` says whether all members are connected.
+    /// Whether the recovery record has changed enough to be written to disk again. `saved` is the version
+    /// that was last written. `is_complete` says whether all members are connected.
     pub fn is_save_due(&self, saved: &Record, own: &Own, is_complete: bool) -> bool {
         let interval_ms = if is_complete { SAVE_INTERVAL_MS } else { SAVE_DEGRADED_INTERVAL_MS };
         let now = &self.record;
@@ -191,8 +200,8 @@ impl Watch {
     /// Returns two results:
     ///
     /// - The finding that says why a recovery has stopped this node, if one has.
-    /// - The findings about nodes that run in a second cluster: recovered nodes that have left this cluster, and members of the
-    ///   cluster that this node has left.
+    /// - The findings about nodes that run in a second cluster: recovered nodes that have left this cluster,
+    ///   and members of the cluster that this node has left.
     ///
     /// `label` formats a node's name.
     pub fn findings(
@@ -219,16 +228,16 @@ impl Watch {
         (stopped, kept.chain(old).collect())
     }
 
-    /// Returns the finding that `aspen-node recover` ran on this node, as long as the node is the only member of its new
-    /// cluster. `label` formats a node's name.
+    /// Returns the finding that `aspen-node recover` ran on this node, as long as the node is the only member
+    /// of its new cluster. `label` formats a node's name.
     pub fn own_recovery(
         &self,
         own: &Own,
         node_id: NodeId,
         label: impl Fn(NodeId) -> String,
     ) -> Option<Finding> {
-        // A recovery under an earlier node ID is ignored. Its record stays when the node gets a new ID. The node then knows no
-        // members at first, and would wrongly look like a freshly recovered node.
+        // A recovery under an earlier node ID is ignored. Its record stays when the node gets a new ID. The
+        // node then knows no members at first, and would wrongly look like a freshly recovered node.
         let recovery = self.record.own.keys().rfind(|it| it.node_id == node_id && own.members.is_empty())?;
         Some(findings::recovered_alone(&label(node_id), recovery.from, own.has_list))
     }
@@ -281,9 +290,9 @@ impl Watch {
                 is_removed: !is_original
                     && !own.members.contains_key(&recovery.key)
                     && own.past_members.contains(&recovery.key),
-                // Besides the poll, this node must have run for at least `ask`. If `recover` ran on a copy of a node, the
-                // original needs that time to connect. The poll alone may miss the original, because a node on an earlier
-                // release does not answer polls.
+                // Besides the poll, this node must have run for at least `ask`. If `recover` ran on a copy of
+                // a node, the original needs that time to connect. The poll alone may miss the original,
+                // because a node on an earlier release does not answer polls.
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);

@@ -95,7 +95,8 @@ fn alone(index: u64, former: &[PublicKey]) -> KnownNodes {
     known
 }
 
-/// Shows vouchers to a node whose log has `logged` at the index of its own, and returns the machines that it then admits.
+/// Shows vouchers to a node whose log has `logged` at the index of its own, and returns the machines that it
+/// then admits.
 fn show(known: &mut KnownNodes, shown: &[Voucher], logged: Logged) -> Vec<u8> {
     let lost =
         own_among(known.own(), *CLUSTER, shown, verify).filter(|own| history_lacks(known, own, logged));

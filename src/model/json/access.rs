@@ -9,8 +9,8 @@ use crate::messages::authpb::Permission;
 use crate::messages::authpb::permission::Type;
 use crate::{AuditRecord, Client, KeyRange, NodeId, PublicKey};
 
-/// A client's permissions. The client may use every key that one of its roles, prefixes or ranges covers. If all three lists are
-/// empty, a new client gets the empty prefix, which covers every key.
+/// A client's permissions. The client may use every key that one of its roles, prefixes or ranges covers. If
+/// all three lists are empty, a new client gets the empty prefix, which covers every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RightsForm {
@@ -68,8 +68,8 @@ impl fmt::Display for RightsForm {
     }
 }
 
-/// The body of `POST /clients`, which registers a client. If it sets neither `public_key` nor `token`, the reply contains a
-/// ticket: a one-time secret with which the client can register its public key later.
+/// The body of `POST /clients`, which registers a client. If it sets neither `public_key` nor `token`, the
+/// reply contains a ticket: a one-time secret with which the client can register its public key later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewClientForm {
@@ -87,7 +87,8 @@ pub struct NewClientForm {
     pub ttl_s: Option<u64>,
 }
 
-/// The answer to [`NewClientForm`], with the new client's secret. The cluster keeps only a hash of that secret.
+/// The answer to [`NewClientForm`], with the new client's secret. The cluster keeps only a hash of that
+/// secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NewClient {
@@ -102,10 +103,11 @@ pub enum NewClient {
 pub struct ClientForm {
     pub name: String,
     pub rights: RightsForm,
-    /// The client's public key. Absent if the client authenticates with a token, or has not yet used its ticket to register a key.
+    /// The client's public key. Absent if the client authenticates with a token, or has not yet used its
+    /// ticket to register a key.
     pub public_key: Option<PublicKey>,
-    /// When the client's ticket for registering a key expires, in milliseconds since 1970. Present only while the client has an
-    /// unused ticket.
+    /// When the client's ticket for registering a key expires, in milliseconds since 1970. Present only while
+    /// the client has an unused ticket.
     pub ticket_expires_at_ms: Option<u64>,
 }
 
@@ -132,7 +134,8 @@ pub struct ClientsForm {
 pub struct AuditForm {
     /// The records, oldest first.
     pub records: Vec<AuditRecordForm>,
-    /// Whether a quorum confirmed that the answering node is up to date. If false, the newest records may be missing.
+    /// Whether a quorum confirmed that the answering node is up to date. If false, the newest records may be
+    /// missing.
     pub is_current: bool,
 }
 
@@ -144,7 +147,8 @@ pub struct AuditRecordForm {
     pub user: String,
     pub action: String,
     pub detail: String,
-    /// How the operation ended: `done` or `error: …`. It is `begun` if only the operation's start was recorded.
+    /// How the operation ended: `done` or `error: …`. It is `begun` if only the operation's start was
+    /// recorded.
     pub outcome: String,
 }
 

@@ -1,5 +1,5 @@
-//! The JSON bodies for health, membership and peers. `GET /cluster`, `POST /init` and the replies to membership changes have no
-//! types here, because they serialize the types of [`crate`] directly.
+//! The JSON bodies for health, membership and peers. `GET /cluster`, `POST /init` and the replies to
+//! membership changes have no types here, because they serialize the types of [`crate`] directly.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -86,10 +86,12 @@ pub struct AddLearnerForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeMembershipForm {
-    /// The new set of voters, to which `promote` and `remove` are then applied. If this field is absent, the current voters are used.
+    /// The new set of voters, to which `promote` and `remove` are then applied. If this field is absent, the
+    /// current voters are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if `voters` is absent.
+    /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if
+    /// `voters` is absent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster.
@@ -235,8 +237,8 @@ pub struct PeersForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddPeersForm {
-    /// The nodes that the receiving node should add to its known peers. Each is given by its ticket: the string that holds its
-    /// ID, public key and addresses.
+    /// The nodes that the receiving node should add to its known peers. Each is given by its ticket: the
+    /// string that holds its ID, public key and addresses.
     pub peers: Vec<String>,
 }
 

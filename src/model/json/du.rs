@@ -13,9 +13,9 @@ pub struct DuForm {
     pub prefix: KeyName,
 }
 
-/// The reply to `POST /du`: the sizes of the keys that have the requested prefix. The lists `prefixes` and `largest_keys` hold
-/// only the largest rows, in descending order of size. The size that ranks a row includes earlier versions that are not
-/// compacted yet.
+/// The reply to `POST /du`: the sizes of the keys that have the requested prefix. The lists `prefixes` and
+/// `largest_keys` hold only the largest rows, in descending order of size. The size that ranks a row includes
+/// earlier versions that are not compacted yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DuReplyForm {
@@ -25,12 +25,14 @@ pub struct DuReplyForm {
     pub prefixes: Vec<SizeForm>,
     /// The largest individual keys. A deleted key can be listed too, as long as its history is stored.
     pub largest_keys: Vec<SizeForm>,
-    /// The key at which the measurement stopped, if it ran out of time. This key and all later keys are not counted.
+    /// The key at which the measurement stopped, if it ran out of time. This key and all later keys are not
+    /// counted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped_at: Option<KeyName>,
 }
 
-/// The size of one key, or of all keys with a prefix. The byte counts cover keys and values, before compression.
+/// The size of one key, or of all keys with a prefix. The byte counts cover keys and values, before
+/// compression.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SizeForm {

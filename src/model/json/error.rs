@@ -70,8 +70,8 @@ impl From<&ClusterError> for ErrorBody {
     }
 }
 
-/// Returns the fields of `error`'s enum variant as a JSON object, for `ErrorBody::details`. The field `leader` is left out,
-/// because `ErrorBody` has its own field for it.
+/// Returns the fields of `error`'s enum variant as a JSON object, for `ErrorBody::details`. The field
+/// `leader` is left out, because `ErrorBody` has its own field for it.
 fn fields(error: &impl Serialize) -> Map<String, Value> {
     let Ok(Value::Object(tagged)) = serde_json::to_value(error) else {
         return Map::new();

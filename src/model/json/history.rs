@@ -28,8 +28,8 @@ pub struct TimeSpan {
 /// The reply to `GET /revision-times`: when each revision in the requested range was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionTimesForm {
-    /// The revisions, grouped by the second in which they were made, in ascending order. Compacted revisions are left out. So
-    /// are revisions from before cluster version 4, which have no timestamps.
+    /// The revisions, grouped by the second in which they were made, in ascending order. Compacted revisions
+    /// are left out. So are revisions from before cluster version 4, which have no timestamps.
     pub spans: Vec<TimeSpan>,
     /// Whether the requested range has more revisions after the last entry of `spans`.
     pub more: bool,
@@ -40,7 +40,8 @@ pub struct RevisionTimesForm {
 }
 
 impl RevisionTimesForm {
-    /// Returns the start of the second in which a revision was made, or `None` if none of the spans contains the revision.
+    /// Returns the start of the second in which a revision was made, or `None` if none of the spans contains
+    /// the revision.
     pub fn time_ms(&self, Revision(revision): Revision) -> Option<u64> {
         let span = self.spans.get(self.spans.partition_point(|span| span.last < revision))?;
         (span.first <= revision).then_some(span.time_ms)
@@ -57,7 +58,8 @@ pub struct HistoryForm {
     /// Return the changes of every key with this prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The first revision whose changes are returned. Defaults to the oldest revision that has not been compacted.
+    /// The first revision whose changes are returned. Defaults to the oldest revision that has not been
+    /// compacted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
     /// The last revision whose changes are returned. Defaults to the newest revision.
@@ -91,7 +93,8 @@ pub struct HistoryPosition {
 pub struct HistoryQuery {
     /// The keys whose changes are returned.
     pub range: KeyRange,
-    /// The position of the first change to return. If it is `None`, the page starts at the oldest change that has not been compacted.
+    /// The position of the first change to return. If it is `None`, the page starts at the oldest change that
+    /// has not been compacted.
     pub from: Option<HistoryPosition>,
     /// The last revision whose changes are returned. It may be higher than the store's newest revision.
     pub to: Revision,
@@ -154,7 +157,8 @@ pub enum ChangeKind {
 pub struct PastChangeForm {
     /// The revision that made the change.
     pub revision: u64,
-    /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the time is unknown.
+    /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the time
+    /// is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
     /// Whether the change was a put or a delete.

@@ -1,5 +1,5 @@
-//! `KeyName`: a key or a prefix as the reports of `POST /top` and `POST /du` show it. It also groups keys by path segment for
-//! those reports.
+//! `KeyName`: a key or a prefix as the reports of `POST /top` and `POST /du` show it. It also groups keys by
+//! path segment for those reports.
 
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The most bytes of a key that a report or a log line shows. Kubernetes' longest keys are shorter.
 const NAME_MAX_BYTES: usize = 512;
 
-/// A prefix, or a key truncated to 512 bytes, for use in a report. In JSON it is a string, or `{"base64": ...}` if it is not UTF-8.
+/// A prefix, or a key truncated to 512 bytes, for use in a report. In JSON it is a string, or
+/// `{"base64": ...}` if it is not UTF-8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 #[non_exhaustive]
@@ -29,18 +30,19 @@ impl KeyName {
         Self { bytes: key[..key.len().min(NAME_MAX_BYTES)].to_vec() }
     }
 
-    /// Returns the group in which `key` is counted: this prefix followed by the key's next path segment and its closing slash.
-    /// For example, below `/registry/`, the key `/registry/pods/a` is in the group `/registry/pods/`. Keys without such a
-    /// closing slash are all grouped under the prefix itself.
+    /// Returns the group in which `key` is counted: this prefix followed by the key's next path segment and
+    /// its closing slash. For example, below `/registry/`, the key `/registry/pods/a` is in the group
+    /// `/registry/pods/`. Keys without such a closing slash are all grouped under the prefix itself.
     pub fn group_of<'k>(&'k self, key: &'k [u8]) -> &'k [u8] {
-        // Start the search for the closing slash one byte after the prefix. A slash directly after the prefix opens the segment,
-        // like the first slash of `/registry/`.
+        // Start the search for the closing slash one byte after the prefix. A slash directly after the prefix
+        // opens the segment, like the first slash of `/registry/`.
         let start = self.bytes.len() + 1;
         let rest = key.get(start..key.len().min(NAME_MAX_BYTES)).unwrap_or_default();
         rest.iter().position(|byte| *byte == b'/').map_or(&self.bytes, |slash| &key[..=start + slash])
     }
 
-    /// Shortens this name to the longest prefix that it shares with `key`. A UTF-8 name is never cut inside a character.
+    /// Shortens this name to the longest prefix that it shares with `key`. A UTF-8 name is never cut inside a
+    /// character.
     pub fn widen_to(&mut self, key: &[u8]) {
         if !key.starts_with(&self.bytes) {
             let shared = self.bytes.iter().zip(key).take_while(|(own, other)| own == other).count();

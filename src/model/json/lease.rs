@@ -34,8 +34,8 @@ pub struct LeaseLeftForm {
     pub ttl_s: u64,
     /// The seconds that remain until it expires.
     pub left_s: u64,
-    /// The keys attached to the lease, which are deleted when the lease ends. They are in base64 if the request asked for that
-    /// encoding.
+    /// The keys attached to the lease, which are deleted when the lease ends. They are in base64 if the
+    /// request asked for that encoding.
     pub keys: Vec<String>,
 }
 

@@ -38,7 +38,8 @@ pub enum Consistency {
     /// The read sees every write that was acknowledged before it began, whichever node it is sent to.
     #[default]
     Linearizable,
-    /// The read sees only what the answering node has applied, so it may be out of date. No other node is contacted.
+    /// The read sees only what the answering node has applied, so it may be out of date. No other node is
+    /// contacted.
     Stale,
 }
 
@@ -50,7 +51,8 @@ pub struct GetForm {
     pub key: String,
 }
 
-/// The range of keys to read. Set either `prefix`, or `start` and `end`. If none of them is set, the range covers all keys.
+/// The range of keys to read. Set either `prefix`, or `start` and `end`. If none of them is set, the range
+/// covers all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RangeForm {
@@ -173,8 +175,8 @@ impl RangeForm {
             Some(prefix) => KeyRange::prefix(encoding.decode(prefix, &format_args!("{at}.prefix"))?),
             None => KeyRange::span(bytes(self.start, "start")?.unwrap_or_default(), bytes(self.end, "end")?),
         };
-        // Caps the limit at `RANGE_MAX_KEYS`, the size of one page. The client can fetch the rest, because the reply says
-        // whether more keys follow.
+        // Caps the limit at `RANGE_MAX_KEYS`, the size of one page. The client can fetch the rest, because
+        // the reply says whether more keys follow.
         let limit = signed(self.limit.unwrap_or(u64::MAX).min(limits::RANGE_MAX_KEYS as u64));
         Ok(RangeRequest { limit, keys_only: self.keys_only, ..range.into() })
     }

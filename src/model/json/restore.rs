@@ -1,5 +1,5 @@
-//! The JSON bodies of `POST /restore`, which runs one step of a restore, and of `POST /backup/stored`, `POST /backup/progress`
-//! and `GET /backup/catalog`. The following data is always sent in base64:
+//! The JSON bodies of `POST /restore`, which runs one step of a restore, and of `POST /backup/stored`,
+//! `POST /backup/progress` and `GET /backup/catalog`. The following data is always sent in base64:
 //!
 //! - a backup's keys and values (its rows)
 //! - a backup's catalog: its leases, users, roles and clients
@@ -25,35 +25,38 @@ pub struct StoredBackupForm {
     pub location: String,
 }
 
-/// The body of `POST /backup/progress`, which reports how up to date a backup chain is. A chain is a full backup followed by the
-/// changes since then.
+/// The body of `POST /backup/progress`, which reports how up to date a backup chain is. A chain is a full
+/// backup followed by the changes since then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChainProgressForm {
-    /// How far the backup chain lags, in milliseconds: it has every write that is older than this. This is a duration and not a
-    /// timestamp, so the sender's clock does not matter.
+    /// How far the backup chain lags, in milliseconds: it has every write that is older than this. This is a
+    /// duration and not a timestamp, so the sender's clock does not matter.
     pub behind_ms: u32,
 }
 
-/// The reply to `GET /backup/catalog`. The catalog is what a backup holds besides keys: the leases, users, roles and clients.
+/// The reply to `GET /backup/catalog`. The catalog is what a backup holds besides keys: the leases, users,
+/// roles and clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogForm {
-    /// The CRC32C of the encoded catalog. A client that sends it in a later request gets the catalog only if it has changed.
+    /// The CRC32C of the encoded catalog. A client that sends it in a later request gets the catalog only if
+    /// it has changed.
     pub checksum: u32,
-    /// The protobuf message `BackupCatalog` in base64. It is absent if the request carried a checksum equal to `checksum`,
-    /// because the client then already has this catalog.
+    /// The protobuf message `BackupCatalog` in base64. It is absent if the request carried a checksum equal
+    /// to `checksum`, because the client then already has this catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<String>,
 }
 
 impl CatalogForm {
-    /// Builds the reply. `known` is the checksum of the catalog that the client already has. If it equals `checksum`, the
-    /// catalog is left out.
+    /// Builds the reply. `known` is the checksum of the catalog that the client already has. If it equals
+    /// `checksum`, the catalog is left out.
     pub fn new(encoded: &[u8], checksum: u32, known: Option<u32>) -> Self {
         Self { checksum, catalog: (known != Some(checksum)).then(|| BASE64.encode(encoded)) }
     }
 
-    /// Decodes the catalog. Returns `None` if the reply left it out, because the client's copy is still current.
+    /// Decodes the catalog. Returns `None` if the reply left it out, because the client's copy is still
+    /// current.
     ///
     /// # Errors
     /// If the catalog cannot be decoded.
@@ -78,13 +81,15 @@ pub struct RestoreForm {
     /// Abort a restore, and discard the data that it has staged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<AbortRestoreForm>,
-    /// Raise the store's revision as a restore would, but keep the store's keys. The name `move_on` is also accepted for this field.
+    /// Raise the store's revision as a restore would, but keep the store's keys. The name `move_on` is also
+    /// accepted for this field.
     #[serde(default, alias = "move_on", skip_serializing_if = "Option::is_none")]
     pub raise_revision: Option<RaiseRevisionForm>,
     /// Stage a part of the backup's catalog, which holds its leases, users, roles and clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<RestoreCatalogForm>,
-    /// During an import from another store, apply the changes that the source store has made since its keys were copied.
+    /// During an import from another store, apply the changes that the source store has made since its keys
+    /// were copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<RestoreMirrorForm>,
 }
@@ -99,8 +104,8 @@ pub struct RestoreCatalogForm {
     pub part: String,
 }
 
-/// The step that keeps an import from another store up to date. It applies the changes that the source store has made since its
-/// keys were copied.
+/// The step that keeps an import from another store up to date. It applies the changes that the source store
+/// has made since its keys were copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreMirrorForm {
@@ -116,17 +121,18 @@ pub struct RestoreReplyForm {
     /// The fields that the reply to every write has.
     #[serde(flatten)]
     pub write: WriteReplyForm,
-    /// Whether the step kept revision numbers, and which users, roles and clients it added or skipped. Only two steps return a
-    /// report: `mirror`, and the `commit` of a restore that has staged a catalog.
+    /// Whether the step kept revision numbers, and which users, roles and clients it added or skipped. Only
+    /// two steps return a report: `mirror`, and the `commit` of a restore that has staged a catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<RestoreReportForm>,
 }
 
-/// The outcome of a restore step: whether revision numbers were kept, and which users, roles and clients were added or skipped.
+/// The outcome of a restore step: whether revision numbers were kept, and which users, roles and clients were
+/// added or skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReportForm {
-    /// Whether the restored keys kept the revision numbers that they had in the source store. If so, new revisions continue from
-    /// those numbers.
+    /// Whether the restored keys kept the revision numbers that they had in the source store. If so, new
+    /// revisions continue from those numbers.
     pub revisions_kept: bool,
     /// The number of users that the restore added.
     pub added_users: u64,
@@ -134,14 +140,16 @@ pub struct RestoreReportForm {
     pub added_roles: u64,
     /// The number of clients that the restore added.
     pub added_clients: u64,
-    /// The number of users, roles and clients in the backup that were skipped because they conflict with existing ones.
+    /// The number of users, roles and clients in the backup that were skipped because they conflict with
+    /// existing ones.
     pub skipped: u64,
     /// The names of the first skipped entries, such as "user root".
     pub skipped_names: Vec<String>,
     /// Whether authentication is enabled after the restore is committed.
     pub auth_enabled: bool,
-    /// Whether a `mirror` step (which applies the source store's changes during an import) was skipped because of a conflict. A
-    /// conflict means that a client of this store has also changed one of the step's keys.
+    /// Whether a `mirror` step (which applies the source store's changes during an import) was skipped
+    /// because of a conflict. A conflict means that a client of this store has also changed one of the step's
+    /// keys.
     pub changed_in_both: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The JSON bodies of `POST /top`, which measures the request load per client and per key prefix. Members exchange these types
-//! too, so their JSON must stay stable.
+//! The JSON bodies of `POST /top`, which measures the request load per client and per key prefix. Members
+//! exchange these types too, so their JSON must stay stable.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::NodeId;
 /// The duration of a measurement if the request does not specify one.
 const DEFAULT_DURATION_MS: u64 = 2_000;
 
-/// The longest duration of a measurement. The rest of the request's timeout is left for queueing behind other measurements, and
-/// for collecting the members' answers.
+/// The longest duration of a measurement. The rest of the request's timeout is left for queueing behind other
+/// measurements, and for collecting the members' answers.
 const DURATION_MAX_MS: u64 = 20_000;
 
 /// The body of `POST /top`: which requests to count, and for how long.
@@ -28,14 +28,15 @@ pub struct TopForm {
 }
 
 impl TopForm {
-    /// Returns how long the measurement lasts: the requested duration, limited to between 1 ms and 20 seconds. The default is 2
-    /// seconds.
+    /// Returns how long the measurement lasts: the requested duration, limited to between 1 ms and 20
+    /// seconds. The default is 2 seconds.
     pub fn duration(&self) -> Duration {
         Duration::from_millis(self.duration_ms.unwrap_or(DEFAULT_DURATION_MS).clamp(1, DURATION_MAX_MS))
     }
 }
 
-/// The reply to `POST /top`: the load during one measurement. Each list has only the rows with the highest load, in descending order.
+/// The reply to `POST /top`: the load during one measurement. Each list has only the rows with the highest
+/// load, in descending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopReplyForm {
@@ -45,10 +46,11 @@ pub struct TopReplyForm {
     pub total: LoadForm,
     /// The load grouped by address and user. It is empty unless the caller may list users.
     pub clients: Vec<TopRowForm>,
-    /// The load grouped by key prefix. Each row covers the requested prefix plus the next path segment of a key.
+    /// The load grouped by key prefix. Each row covers the requested prefix plus the next path segment of a
+    /// key.
     pub prefixes: Vec<TopRowForm>,
-    /// The load grouped by connection, user and key prefix, with the same prefixes as in `prefixes`. It is empty unless the
-    /// caller may list users.
+    /// The load grouped by connection, user and key prefix, with the same prefixes as in `prefixes`. It is
+    /// empty unless the caller may list users.
     pub connections: Vec<TopRowForm>,
     /// The members that did not send their counts, and whose load is therefore missing from this reply.
     pub missing: Vec<NodeId>,
@@ -58,7 +60,8 @@ pub struct TopReplyForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopRowForm {
-    /// Where the client connects from: its IP address, `uid N` if it uses the Unix socket, or `tunnel` if it uses a tunnel.
+    /// Where the client connects from: its IP address, `uid N` if it uses the Unix socket, or `tunnel` if it
+    /// uses a tunnel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// The client's TCP port. It is set only if this row describes a connection.
@@ -67,7 +70,8 @@ pub struct TopRowForm {
     /// The member that serves the connection. It is set only if this row describes a connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<NodeId>,
-    /// Who the client authenticated as: `user NAME`, `client NAME` or `node token`. Absent if the client sent no credentials.
+    /// Who the client authenticated as: `user NAME`, `client NAME` or `node token`. Absent if the client sent
+    /// no credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The longest common prefix of the keys in this row's requests. Absent if those requests name no keys.
@@ -82,7 +86,8 @@ pub struct TopRowForm {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LoadForm {
-    /// The number of requests that have ended, plus the number of messages on streams, such as lease renewals.
+    /// The number of requests that have ended, plus the number of messages on streams, such as lease
+    /// renewals.
     pub requests: u64,
     /// How many of `requests` have failed, or were abandoned by the client.
     pub errors: u64,

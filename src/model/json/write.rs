@@ -43,8 +43,8 @@ pub struct WriteForm {
     /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
-    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which upgrade tests use in place
-    /// of a future release.
+    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which upgrade
+    /// tests use in place of a future release.
     #[cfg(feature = "next-version")]
     #[serde(default, skip_serializing)]
     pub runs_twice: bool,
@@ -180,7 +180,8 @@ pub struct CompactForm {
     pub revision: u64,
 }
 
-/// Identifies a write by a client's session and a sequence number, so that the cluster applies it only once if it is retried.
+/// Identifies a write by a client's session and a sequence number, so that the cluster applies it only once
+/// if it is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SessionForm {
@@ -188,14 +189,15 @@ pub struct SessionForm {
     pub id: Uuid,
     /// The write's number in its session, from 1 on. A retry repeats it.
     pub sequence: u64,
-    /// A revision that the client saw before it first sent this write. The cluster uses it only for an unknown session, which
-    /// may be new or may have been forgotten. If any session may have been forgotten since this revision, the write could be a
-    /// retry, so the cluster refuses it.
+    /// A revision that the client saw before it first sent this write. The cluster uses it only for an
+    /// unknown session, which may be new or may have been forgotten. If any session may have been forgotten
+    /// since this revision, the write could be a retry, so the cluster refuses it.
     #[serde(default)]
     pub since: u64,
 }
 
-/// The name of a list in a request, and an index into that list. Error messages show it as, for example, `txn.success[2]`.
+/// The name of a list in a request, and an index into that list. Error messages show it as, for example,
+/// `txn.success[2]`.
 struct At(&'static str, usize);
 
 impl Display for At {
@@ -226,8 +228,8 @@ impl WriteForm {
             txn.into_txn(encoding)?.into()
         } else {
             let CompactForm { revision } = self.compact.expect("exactly one operation was sent");
-            // Set etcd's `physical` flag, which makes the reply wait for the deletion of the compacted history. An operator who
-            // compacts by hand is waiting for disk space to be freed.
+            // Set etcd's `physical` flag, which makes the reply wait for the deletion of the compacted
+            // history. An operator who compacts by hand is waiting for disk space to be freed.
             CompactionRequest { revision: signed(revision), physical: true }.into()
         };
         let session = self.session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));

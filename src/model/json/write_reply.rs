@@ -19,8 +19,8 @@ pub struct WriteReplyForm {
     pub succeeded: bool,
     /// One result for each put, delete or read that ran. It is empty for a compaction.
     pub results: Vec<OpResultForm>,
-    /// Whether the write was a retry that the cluster had already applied. If so, this is the stored reply to the earlier
-    /// attempt with the same session and sequence number.
+    /// Whether the write was a retry that the cluster had already applied. If so, this is the stored reply to
+    /// the earlier attempt with the same session and sequence number.
     pub replayed: bool,
 }
 
@@ -45,8 +45,8 @@ pub enum OpResultForm {
     },
 }
 
-/// Serializes the result of a delete with an extra field, `"more": false`. A delete is never partial, but clients of release
-/// 0.1.0 require the field.
+/// Serializes the result of a delete with an extra field, `"more": false`. A delete is never partial, but
+/// clients of release 0.1.0 require the field.
 fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     let mut fields = serializer.serialize_struct("Delete", 2)?;
     fields.serialize_field("deleted", deleted)?;

@@ -1,5 +1,5 @@
-//! An entry of `client_keys`. It is either a client's public key alone or, in a configuration file, a table that also has the
-//! client's name and permissions.
+//! An entry of `client_keys`. It is either a client's public key alone or, in a configuration file, a table
+//! that also has the client's name and permissions.
 
 use aspen_model::json::RightsForm;
 use aspen_model::{Client, PublicKey};
@@ -47,8 +47,8 @@ impl<'de> Deserialize<'de> for ClientSetting {
                 Self { public_key, name: public_key.short(), rights: RightsForm::default() }
             }
             TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
-                // Refuse a table that has no roles, prefixes or ranges, because such a client would get access to all keys.
-                // Otherwise, removing a client's last prefix would give it full access.
+                // Refuse a table that has no roles, prefixes or ranges, because such a client would get
+                // access to all keys. Otherwise, removing a client's last prefix would give it full access.
                 if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
                     let reason = format!(
                         "client '{name}' has no roles, prefixes or ranges; prefixes = [\"\"] grants all keys"

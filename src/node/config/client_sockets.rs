@@ -13,7 +13,8 @@ use super::{Config, ConfigError, Loaded};
 pub struct ExtraAddr {
     /// Where the node listens.
     pub addr: SocketAddr,
-    /// Whether this address serves plain HTTP, even if the node has a TLS certificate. It is true if the entry begins with `http://`.
+    /// Whether this address serves plain HTTP, even if the node has a TLS certificate. It is true if the
+    /// entry begins with `http://`.
     pub is_plain: bool,
 }
 
@@ -26,8 +27,8 @@ impl TryFrom<String> for ExtraAddr {
     }
 }
 
-/// The file mode of the node's Unix socket. The mode must let the owner read and write, because a node detects a stale socket
-/// file by trying to connect to it.
+/// The file mode of the node's Unix socket. The mode must let the owner read and write, because a node
+/// detects a stale socket file by trying to connect to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SocketMode(u32);

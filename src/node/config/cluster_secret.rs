@@ -41,8 +41,8 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if config.auto_tls && config.control_backend != ControlBackend::Raft {
         return Err(loaded.refused("auto_tls", "it needs control_backend = \"raft\""));
     }
-    // Refuse a secret that nothing uses, because the secret alone is not enough to rejoin a cluster. Without the list
-    // of hosts, a node that lost its data would start a new single-node cluster.
+    // Refuse a secret that nothing uses, because the secret alone is not enough to rejoin a cluster. Without
+    // the list of hosts, a node that lost its data would start a new single-node cluster.
     if config.read_cluster_secret()?.is_none()
         && !matches!(loaded.origin("cluster_secret_file"), Origin::Default)
     {

@@ -1,7 +1,8 @@
 //! Finds the files of systemd credentials.
 //!
-//! systemd copies them from its credential store into a directory that only the unit knows. A check of the unit's
-//! settings runs outside the unit, so it reads the store, as the next start will. A running node never does.
+//! systemd copies them from its credential store into a directory that only the unit knows. A check of the
+//! unit's settings runs outside the unit, so it reads the store, as the next start will. A running node never
+//! does.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,8 @@ const STORE_DIR: &str = "/etc/credstore";
 /// The prefix of Aspen's files in the store. The names of passwords have it inside the unit too.
 const STORE_PREFIX: &str = "aspen.";
 
-/// Returns the credential store, if this process only checks or prints settings of the unit, which are in `file`.
+/// Returns the credential store, if this process only checks or prints settings of the unit, which are in
+/// `file`.
 pub(super) fn store(flags: &Flags, file: Option<&PathBuf>) -> Option<PathBuf> {
     let is_of_unit = std::path::absolute(file?).ok()?.starts_with(UNIT_SETTINGS_DIR);
     (is_of_unit && (flags.check_config || flags.print_config)).then(|| STORE_DIR.into())

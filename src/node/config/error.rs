@@ -1,4 +1,5 @@
-//! `ConfigError`, which says why settings are invalid, and `Origin`, which says where a setting's value came from.
+//! `ConfigError`, which says why settings are invalid, and `Origin`, which says where a setting's value came
+//! from.
 
 use std::fmt;
 use std::io;
@@ -11,7 +12,8 @@ use bytesize::ByteSize;
 use super::NetworkProfile;
 use super::secret_file::SecretFileError;
 
-/// Where a setting's value came from, such as a flag or a file. Messages show it so that the operator can find the value.
+/// Where a setting's value came from, such as a flag or a file. Messages show it so that the operator can
+/// find the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// The value is the built-in default.
@@ -51,7 +53,8 @@ pub enum ConfigError {
     /// The configuration file's bytes cannot be decoded as text.
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Encoding { path: PathBuf, source: io::Error },
-    /// The file is not valid TOML, and the line with the error has a non-ASCII character that looks like an ASCII one.
+    /// The file is not valid TOML, and the line with the error has a non-ASCII character that looks like an
+    /// ASCII one.
     #[error("the configuration file {} is not valid TOML: line {line} has {found}.\n{source}", path.display())]
     Lookalike {
         path: PathBuf,
@@ -89,8 +92,8 @@ pub enum ConfigError {
     /// One of the etcd-compatible flags that were given contradicts the node's other settings.
     #[error("{0}")]
     EtcdFlags(&'static str),
-    /// A new node would start a single-node cluster, although `ETCD_INITIAL_CLUSTER` lists several members. Aspen does not use
-    /// that variable.
+    /// A new node would start a single-node cluster, although `ETCD_INITIAL_CLUSTER` lists several members.
+    /// Aspen does not use that variable.
     #[error(
         "ETCD_INITIAL_CLUSTER lists {count} members, but it has no effect here, and this new node would start a cluster of one. Pass --initial-cluster HOST,HOST,HOST and --cluster-secret-file to all nodes, or unset the variable"
     )]
@@ -109,8 +112,8 @@ pub enum ConfigError {
     /// The file of the cluster secret cannot be used.
     #[error("cluster_secret_file cannot be used: {0}")]
     ClusterSecret(#[source] SecretFileError),
-    /// The cluster secret is too short to resist guessing, or contains whitespace or non-ASCII characters. Those characters are
-    /// refused because different editors may save them as different bytes.
+    /// The cluster secret is too short to resist guessing, or contains whitespace or non-ASCII characters.
+    /// Those characters are refused because different editors may save them as different bytes.
     #[error(
         "the cluster secret in cluster_secret_file {} {source}. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
         path.display()
@@ -153,7 +156,8 @@ pub enum ConfigError {
         table: &'static str,
         path: PathBuf,
     },
-    /// A setting's value is invalid: it has the wrong type, is out of range, or conflicts with another setting.
+    /// A setting's value is invalid: it has the wrong type, is out of range, or conflicts with another
+    /// setting.
     #[error("{key} = {value}, set by {origin}, is invalid: {reason}. Allowed: {allowed}")]
     BadValue {
         key: &'static str,
@@ -181,8 +185,8 @@ pub enum ConfigError {
         /// The variable's name.
         variable: String,
     },
-    /// The HTTP address can be reached from other machines, but neither a token nor `client_ca` is configured. Anyone on the
-    /// network could read and write.
+    /// The HTTP address can be reached from other machines, but neither a token nor `client_ca` is
+    /// configured. Anyone on the network could read and write.
     #[error(
         "http_addr = {http_addr}, set by {origin}, can be reached from other machines, and \
          http_token_file is not set, so anyone on the network could read and write. Set http_token_file to a \
@@ -229,8 +233,8 @@ pub enum ConfigError {
         /// The parser's message.
         reason: String,
     },
-    /// The HTTP token file has more than two lines, or contains spaces or other characters that a bearer token in an HTTP header
-    /// cannot have.
+    /// The HTTP token file has more than two lines, or contains spaces or other characters that a bearer
+    /// token in an HTTP header cannot have.
     #[error(
         "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. The file must \
          have one line of visible ASCII characters without spaces, or two such lines during a rotation. \

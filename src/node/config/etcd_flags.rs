@@ -7,14 +7,17 @@ use clap::Args;
 use super::Config;
 use super::listen_urls::ListenUrls;
 
-/// The value of `kv.history_revisions` that stands for etcd's "never compact". It is the highest value that the setting allows.
+/// The value of `kv.history_revisions` that stands for etcd's "never compact". It is the highest value that
+/// the setting allows.
 const ALL_REVISIONS: &str = "1000000000";
 
-/// The flags. `--data-dir`, `--advertise-client-urls`, `--max-txn-ops` and `--max-request-bytes` are Aspen's own too.
+/// The flags. `--data-dir`, `--advertise-client-urls`, `--max-txn-ops` and `--max-request-bytes` are Aspen's
+/// own too.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Flags of etcd")]
 pub struct EtcdFlags {
-    /// Sets --http-addr, --extra-http-addrs and --unix-socket from comma-separated URLs; https requires --cert-file
+    /// Sets --http-addr, --extra-http-addrs and --unix-socket from comma-separated URLs; https requires
+    /// --cert-file
     #[arg(long, value_name = "URL", conflicts_with = "http-addr", value_parser = ListenUrls::parse)]
     pub listen_client_urls: Option<ListenUrls>,
 
@@ -46,8 +49,8 @@ pub struct EtcdFlags {
     #[arg(long, value_name = "MODE", value_parser = ["periodic", "revision"])]
     pub auto_compaction_mode: Option<String>,
 
-    /// History to keep: hours or a time such as 30m, which sets kv.history_min_age_s, or revisions, which sets
-    /// kv.history_revisions; 0 keeps all of it
+    /// History to keep: hours or a time such as 30m, which sets kv.history_min_age_s, or revisions, which
+    /// sets kv.history_revisions; 0 keeps all of it
     #[arg(long, value_name = "AMOUNT")]
     pub auto_compaction_retention: Option<String>,
 
@@ -70,8 +73,8 @@ pub struct EtcdFlags {
 }
 
 impl EtcdFlags {
-    /// Translates the given etcd flags to Aspen's settings, as tuples of flag name, setting name and value. One flag may yield
-    /// several settings.
+    /// Translates the given etcd flags to Aspen's settings, as tuples of flag name, setting name and value.
+    /// One flag may yield several settings.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
         let urls = self.listen_client_urls.as_ref();
         let election = |factor: u64| self.election_timeout.map(|ms| (u64::from(ms) * factor).to_string());
@@ -104,8 +107,8 @@ impl EtcdFlags {
         .filter_map(|(flag, key, value)| Some((flag, key, value?)))
     }
 
-    /// Translates `--auto-compaction-retention` to the key and value of an Aspen setting. Invalid text is returned as it is, so
-    /// that the validation of that setting refuses it later.
+    /// Translates `--auto-compaction-retention` to the key and value of an Aspen setting. Invalid text is
+    /// returned as it is, so that the validation of that setting refuses it later.
     fn history(&self) -> Option<(&'static str, String)> {
         let amount = self.auto_compaction_retention.clone()?;
         Some(match (self.auto_compaction_mode.as_deref(), seconds(&amount)) {
@@ -115,9 +118,9 @@ impl EtcdFlags {
         })
     }
 
-    /// Returns an error message if etcd's flags and the node's settings disagree on whether TLS or client authentication is on.
-    /// It also returns one if `--listen-client-urls` has only a Unix socket, and the TCP port that the node opens anyway would
-    /// be unprotected.
+    /// Returns an error message if etcd's flags and the node's settings disagree on whether TLS or client
+    /// authentication is on. It also returns one if `--listen-client-urls` has only a Unix socket, and the
+    /// TCP port that the node opens anyway would be unprotected.
     pub(crate) fn contradiction(&self, config: &Config) -> Option<&'static str> {
         let (has_certificate, has_client_ca) = (config.has_tls(), config.client_ca.is_some());
         let urls = self.listen_client_urls.as_ref();

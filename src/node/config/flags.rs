@@ -1,7 +1,8 @@
 //! The command line of `aspen-node`.
 //!
-//! The values of flags are kept as text, and validated by the same table and checks as values from the environment or the
-//! configuration file. An error therefore reads the same wherever the value was set. The names of the flags are stable.
+//! The values of flags are kept as text, and validated by the same table and checks as values from the
+//! environment or the configuration file. An error therefore reads the same wherever the value was set. The
+//! names of the flags are stable.
 
 use std::path::PathBuf;
 

@@ -6,8 +6,8 @@ use super::{Config, ConfigError, Flags, Loaded, Sources, layers};
 
 /// Fuzzes configuration loading with `input` as the file's content. Returns whether the file was accepted.
 ///
-/// Loading must either succeed or return an error message. If it succeeds, the settings are printed as TOML and loaded again,
-/// and the result must be the same.
+/// Loading must either succeed or return an error message. If it succeeds, the settings are printed as TOML
+/// and loaded again, and the result must be the same.
 pub(crate) fn config_file(input: &[u8]) -> bool {
     let Ok(text) = aspen_client::text::decode(input) else { return false };
     let loaded = match load(&text) {
@@ -18,7 +18,8 @@ pub(crate) fn config_file(input: &[u8]) -> bool {
         }
     };
     let printed = loaded.render();
-    // Skip reloading the printed settings if a password in them was masked as `***`, because they would not match the original.
+    // Skip reloading the printed settings if a password in them was masked as `***`, because they would not
+    // match the original.
     if printed.contains(":***@") {
         return true;
     }

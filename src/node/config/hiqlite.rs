@@ -52,15 +52,17 @@ pub enum HiqliteMode {
 pub enum HiqliteTls {
     /// Connections do not use TLS.
     Off,
-    /// Connections use TLS, but certificates are not verified. This protects against eavesdropping, but not against an active
-    /// attacker.
+    /// Connections use TLS, but certificates are not verified. This protects against eavesdropping, but not
+    /// against an active attacker.
     SelfSigned,
-    /// Connections use TLS, and certificates must come from a CA that the system trusts. Only the mode `remote` supports this.
+    /// Connections use TLS, and certificates must come from a CA that the system trusts. Only the mode
+    /// `remote` supports this.
     Verified,
 }
 
 impl Config {
-    /// Reads the secret with which clients authenticate to Hiqlite's API, from the configured file or a systemd credential.
+    /// Reads the secret with which clients authenticate to Hiqlite's API, from the configured file or a
+    /// systemd credential.
     ///
     /// # Errors
     ///
@@ -70,7 +72,8 @@ impl Config {
         self.read_hiqlite_secret("hiqlite.secret_api_file", file, SECRET_API_CREDENTIAL)
     }
 
-    /// Reads the secret with which Hiqlite nodes authenticate each other, from the configured file or a systemd credential.
+    /// Reads the secret with which Hiqlite nodes authenticate each other, from the configured file or a
+    /// systemd credential.
     ///
     /// # Errors
     ///
@@ -80,7 +83,8 @@ impl Config {
         self.read_hiqlite_secret("hiqlite.secret_raft_file", file, SECRET_RAFT_CREDENTIAL)
     }
 
-    /// Returns the paths of the files with Hiqlite's API secret and Raft secret. It is empty unless the backend is Hiqlite.
+    /// Returns the paths of the files with Hiqlite's API secret and Raft secret. It is empty unless the
+    /// backend is Hiqlite.
     pub(super) fn hiqlite_secret_paths(&self) -> impl Iterator<Item = PathBuf> {
         let HiqliteConfig { secret_api_file, secret_raft_file, .. } = &self.hiqlite;
         [(secret_api_file, SECRET_API_CREDENTIAL), (secret_raft_file, SECRET_RAFT_CREDENTIAL)]
@@ -108,8 +112,8 @@ impl Config {
     }
 }
 
-/// Validates the settings for the Hiqlite backend, and returns an error if a node could not run with them. It is called only if
-/// that backend is selected.
+/// Validates the settings for the Hiqlite backend, and returns an error if a node could not run with them. It
+/// is called only if that backend is selected.
 pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if !cfg!(feature = "hiqlite") {
         return Err(ConfigError::BackendNotBuiltIn { origin: loaded.origin("control_backend") });

@@ -1,7 +1,7 @@
 //! Expands a leading `~` in the paths of the settings.
 //!
-//! `~/` means the home directory. Earlier releases did not expand it, and created a directory that is literally named `~`. If
-//! such a directory has data, the node keeps using it.
+//! `~/` means the home directory. Earlier releases did not expand it, and created a directory that is
+//! literally named `~`. If such a directory has data, the node keeps using it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,8 @@ use aspen_client::home::is_in_use;
 
 use super::{Config, ConfigError, Loaded};
 
-/// Replaces a leading `~` with `$HOME` in every path setting. A path stays unchanged if, taken literally, it names an existing
-/// file or a non-empty directory.
+/// Replaces a leading `~` with `$HOME` in every path setting. A path stays unchanged if, taken literally, it
+/// names an existing file or a non-empty directory.
 pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) -> Result<(), ConfigError> {
     let home = environment.iter().find(|(name, value)| name == "HOME" && !value.is_empty());
     let mut config = loaded.config.clone();
@@ -29,8 +29,8 @@ pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) 
     Ok(())
 }
 
-/// Returns a warning for each path that still begins with `~` after expansion. Such a path is taken literally, and is not in a
-/// home directory.
+/// Returns a warning for each path that still begins with `~` after expansion. Such a path is taken
+/// literally, and is not in a home directory.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut config = config.clone();
     let literal =

@@ -20,13 +20,13 @@ pub struct Key {
     pub(super) kind: Kind,
     /// The setting's value if no flag, file or environment variable sets it.
     pub(super) default: Default,
-    /// A description of the valid values, which error messages show after "Allowed:". It may contain the placeholders `{min}`
-    /// and `{max}`.
+    /// A description of the valid values, which error messages show after "Allowed:". It may contain the
+    /// placeholders `{min}` and `{max}`.
     pub(super) allowed: &'static str,
     /// What the setting does, in Markdown, for the reference documentation.
     pub description: &'static str,
-    /// The command-line flags for this setting. Every top-level setting has one. A list setting may have two: one takes
-    /// comma-separated items, and the other takes one item at a time.
+    /// The command-line flags for this setting. Every top-level setting has one. A list setting may have two:
+    /// one takes comma-separated items, and the other takes one item at a time.
     pub(super) flags: [Option<Flag>; 2],
     /// Whether a change takes effect on SIGHUP, without a restart.
     pub reloadable: bool,
@@ -35,7 +35,8 @@ pub struct Key {
 /// A command-line flag that sets one of the node's settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
-    /// The flag's syntax: `--name VALUE`, `--name VALUE,...` for comma-separated items, or just `--name` for a flag that sets `true`.
+    /// The flag's syntax: `--name VALUE`, `--name VALUE,...` for comma-separated items, or just `--name` for
+    /// a flag that sets `true`.
     pub usage: &'static str,
     /// The flag's text in `--help`. It may contain the placeholders `{default}`, `{min}` and `{max}`.
     pub help: &'static str,
@@ -48,8 +49,8 @@ pub(super) enum Kind {
     Number(RangeInclusive<u64>),
     List,
     Bool,
-    /// A set of tables whose names the operator chooses, such as `users`. In a flag or an environment variable, the value is
-    /// written as an inline TOML table.
+    /// A set of tables whose names the operator chooses, such as `users`. In a flag or an environment
+    /// variable, the value is written as an inline TOML table.
     Tables,
 }
 
@@ -103,8 +104,8 @@ impl Key {
         }
     }
 
-    /// Returns a description of the setting's valid values, which error messages show after "Allowed:". For a duration, it also
-    /// lists the accepted units.
+    /// Returns a description of the setting's valid values, which error messages show after "Allowed:". For a
+    /// duration, it also lists the accepted units.
     pub fn allowed(&self) -> String {
         let allowed = self.fill(self.allowed);
         if self.time_unit().is_none() {
@@ -113,8 +114,8 @@ impl Key {
         format!("{allowed}, as a number or with a unit (ms, s, m, h or d), such as \"2s\"")
     }
 
-    /// Returns the time unit of this setting, taken from the suffix `_ms` or `_s` of its name. Returns `None` if the setting is
-    /// not a duration.
+    /// Returns the time unit of this setting, taken from the suffix `_ms` or `_s` of its name. Returns `None`
+    /// if the setting is not a duration.
     pub(super) fn time_unit(&self) -> Option<Duration> {
         match self.name.rsplit('_').next()? {
             "ms" => Some(Duration::from_millis(1)),
@@ -123,11 +124,12 @@ impl Key {
         }
     }
 
-    /// Converts a duration such as `1h30m` to a number in this setting's time unit. Returns `None` if the setting or the text is
-    /// not a duration, or if the result would have to be rounded.
+    /// Converts a duration such as `1h30m` to a number in this setting's time unit. Returns `None` if the
+    /// setting or the text is not a duration, or if the result would have to be rounded.
     pub(super) fn parse_duration(&self, text: &str) -> Option<u64> {
         let unit = self.time_unit()?.as_nanos();
-        // Require a unit in the text, because `duration::parse` reads a bare number as seconds, whatever the key's unit is.
+        // Require a unit in the text, because `duration::parse` reads a bare number as seconds, whatever the
+        // key's unit is.
         let nanos = duration::parse(text).filter(|_| text.ends_with(char::is_alphabetic))?.as_nanos();
         u64::try_from(nanos / unit).ok().filter(|_| nanos.is_multiple_of(unit))
     }
@@ -137,8 +139,8 @@ impl Key {
         self.flags.iter().flatten().map(|flag| format!("--{}", flag.long())).collect()
     }
 
-    /// Returns `text` with the placeholders `{default}`, `{min}` and `{max}` replaced by this setting's default and the ends of
-    /// its range.
+    /// Returns `text` with the placeholders `{default}`, `{min}` and `{max}` replaced by this setting's
+    /// default and the ends of its range.
     pub(super) fn fill(&self, text: &str) -> String {
         let text = match self.default {
             Default::Text(default) => text.replace("{default}", default),
@@ -149,8 +151,9 @@ impl Key {
         text.replace("{min}", &self.show(*range.start())).replace("{max}", &self.show(*range.end()))
     }
 
-    /// Formats a value of this setting for documentation, as in `1024 (1 KiB)`. The suffix of the setting's name gives the unit
-    /// of `number`. The part in parentheses is added only if `number` is an exact multiple of a larger unit.
+    /// Formats a value of this setting for documentation, as in `1024 (1 KiB)`. The suffix of the setting's
+    /// name gives the unit of `number`. The part in parentheses is added only if `number` is an exact
+    /// multiple of a larger unit.
     fn show(&self, number: u64) -> String {
         let units: &[(u64, &str)] = match self.name.rsplit('_').next() {
             Some("bytes") => &[(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")],

@@ -1,7 +1,7 @@
 //! The table of all settings.
 //!
-//! The flags, the environment variables, the range checks, the handling of reloads and the reference documentation are all
-//! derived from this table. `CONTRIBUTING.md` says how to add a setting.
+//! The flags, the environment variables, the range checks, the handling of reloads and the reference
+//! documentation are all derived from this table. `CONTRIBUTING.md` says how to add a setting.
 
 use aspen_model::limits::{
     REQUEST_CEILING_BYTES, REQUEST_MAX_BYTES, TXN_OPS_CEILING_COUNT, TXN_OPS_MAX_COUNT,
@@ -15,20 +15,20 @@ use aspen_store::CHECKPOINT_INTERVAL_MS;
 use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};
 use crate::logging;
 
-/// The default pause between two scrubs, which check the data on disk for corruption. The pause can be long, because corruption
-/// is rare, and a node also checks all its data when it restarts.
+/// The default pause between two scrubs, which check the data on disk for corruption. The pause can be long,
+/// because corruption is rare, and a node also checks all its data when it restarts.
 const SCRUB_INTERVAL_S: u64 = 6 * 60 * 60;
 
-/// The highest election timeout that can be configured. It is limited because a cluster whose leader fails has no leader until
-/// the timeout expires.
+/// The highest election timeout that can be configured. It is limited because a cluster whose leader fails
+/// has no leader until the timeout expires.
 const ELECTION_MAX_TIMEOUT_MS: u64 = 60_000;
 
-/// Every setting, in the order in which they are printed. Top-level settings come first, followed by those inside TOML tables
-/// such as `raft`.
+/// Every setting, in the order in which they are printed. Top-level settings come first, followed by those
+/// inside TOML tables such as `raft`.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
-    // The maximum is far below `u64::MAX`, so that the cluster never runs out of node IDs. Each ID that the cluster assigns must
-    // be higher than every ID that it has seen.
+    // The maximum is far below `u64::MAX`, so that the cluster never runs out of node IDs. Each ID that the
+    // cluster assigns must be higher than every ID that it has seen.
     Key::new("node_id", Kind::Number(1..=u32::MAX as u64), Default::Unset { example: "1" })
         .allows("a whole number from {min} to {max}")
         .description("The ID of this node in its cluster. An ID that the cluster assigns, when the node joins \
@@ -281,8 +281,8 @@ pub const KEYS: &[Key] = &[
         .flag("--healing on|off", "Whether a wiped, corrupt or rolled-back node returns by itself [default: \
             {default}]")
         .reloadable(),
-    // The backoff doubles with each further automatic rejoin of a machine, but only the rejoins of the last hour are counted. So
-    // the maximum is chosen to keep even the longest backoff below an hour.
+    // The backoff doubles with each further automatic rejoin of a machine, but only the rejoins of the last
+    // hour are counted. So the maximum is chosen to keep even the longest backoff below an hour.
     Key::new("healing_backoff_s", Kind::Number(0..=200), Default::Number(30))
         .allows("{min} to {max} seconds")
         .description("The pause before a machine replaces itself for the fourth time within an hour. It \
@@ -357,7 +357,8 @@ pub const KEYS: &[Key] = &[
     Key::new("raft.heartbeat_interval_ms", Kind::Number(10..=ELECTION_MAX_TIMEOUT_MS), Default::Profile)
         .allows("{min} or more milliseconds")
         .description("The time between two heartbeats of the leader."),
-    // The range is unrestricted here, because the value is checked against the heartbeat interval and `election_timeout_max_ms`.
+    // The range is unrestricted here, because the value is checked against the heartbeat interval and
+    // `election_timeout_max_ms`.
     Key::new("raft.election_timeout_min_ms", Kind::Number(0..=u64::MAX), Default::Profile)
         .allows("milliseconds, at least twice the heartbeat interval")
         .description("The shortest election timeout. An election that fails is repeated after a random time \
@@ -366,7 +367,8 @@ pub const KEYS: &[Key] = &[
         .allows("milliseconds, more than election_timeout_min_ms and at most {max}")
         .description("The longest election timeout. A follower starts an election if it has not heard from \
             the leader for this time, or for up to twice as long if the leader's heartbeats were irregular."),
-    // The maximum delay is a month. An operator who needs to downgrade later than that can restore a backup instead.
+    // The maximum delay is a month. An operator who needs to downgrade later than that can restore a backup
+    // instead.
     Key::new("raft.version_raised_after_ms", Kind::Number(0..=31 * DAY_S * 1_000),
             Default::Unset { example: "600000" })
         .allows("{min} to {max} milliseconds")
@@ -380,27 +382,27 @@ pub const KEYS: &[Key] = &[
             state waits longer: the number is multiplied by the state's size in units of 32 MiB, by ten at \
             most. With fewer than three voters, the node takes a snapshot first, and a large state also \
             waits until the log has outgrown the last one."),
-    // The minimum keeps snapshots rare, because each one copies all data. The maximum limits the size of the Raft log, which
-    // holds everything written between two snapshots.
+    // The minimum keeps snapshots rare, because each one copies all data. The maximum limits the size of the
+    // Raft log, which holds everything written between two snapshots.
     Key::new("raft.snapshot_every_bytes", Kind::Number(MIB..=16 * GIB), Default::Number(SNAPSHOT_EVERY_BYTES))
         .allows("{min} to {max} bytes")
         .description("The size of applied writes after which the node purges old log entries, however few \
             they are. With fewer than three voters, a large state waits longer."),
-    // The minimum is enough to cache the root pages of all database tables several times over. The maximum catches values given
-    // in the wrong unit.
+    // The minimum is enough to cache the root pages of all database tables several times over. The maximum
+    // catches values given in the wrong unit.
     Key::new("storage_options.cache_bytes", Kind::Number(MIB..=TIB), Default::Unset { example: "134217728" })
         .allows("{min} to {max} bytes")
         .description("The size of the page cache for `state.redb`. If it is not set, it follows the memory \
             limit, up to 256 MiB."),
-    // The minimum limits the cost of checkpoints, each of which needs an fsync. The maximum limits startup time, because a
-    // starting node replays all changes since the last checkpoint.
+    // The minimum limits the cost of checkpoints, each of which needs an fsync. The maximum limits startup
+    // time, because a starting node replays all changes since the last checkpoint.
     Key::new("storage_options.checkpoint_interval_ms", Kind::Number(100..=600_000),
             Default::Number(CHECKPOINT_INTERVAL_MS))
         .allows("{min} to {max} milliseconds")
         .description("The longest time between two durable checkpoints of the state. After a crash, the \
             node replays newer writes from its log, so this setting does not affect durability."),
-    // The minimum is several times the default size limit of a request, so that one ordinary write does not use up the reserve.
-    // The maximum catches values given in the wrong unit.
+    // The minimum is several times the default size limit of a request, so that one ordinary write does not
+    // use up the reserve. The maximum catches values given in the wrong unit.
     Key::new("storage_options.disk_reserve_bytes", Kind::Number(8 * MIB..=TIB),
             Default::Unset { example: "1073741824" })
         .allows("{min} to {max} bytes")
@@ -423,7 +425,8 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} seconds")
         .description("The time for which automatic compaction keeps all history, unless a disk is short of \
             space or `kv.history_revisions` is set."),
-    // The maximum is generous, because an operator may upload a restore's data early, and commit it only at a planned switchover.
+    // The maximum is generous, because an operator may upload a restore's data early, and commit it only at a
+    // planned switchover.
     Key::new("kv.restore_idle_timeout_s", Kind::Number(1..=30 * DAY_S),
             Default::Number(RESTORE_IDLE_TIMEOUT_S))
         .allows("{min} to {max} seconds")

@@ -1,5 +1,5 @@
-//! Reads each source of settings (defaults, environment, file and flags) into a layer. All layers have the same type, and each
-//! is checked separately for unknown keys.
+//! Reads each source of settings (defaults, environment, file and flags) into a layer. All layers have the
+//! same type, and each is checked separately for unknown keys.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -54,8 +54,8 @@ impl Layer {
         }
     }
 
-    /// Returns where the setting `key` got its value, such as a flag or a file. `metadata` is figment's description of the layer
-    /// that supplied the value.
+    /// Returns where the setting `key` got its value, such as a flag or a file. `metadata` is figment's
+    /// description of the layer that supplied the value.
     pub fn origin(metadata: &Metadata, key: &Key) -> Origin {
         match (metadata.name.as_ref(), &metadata.source) {
             (PROFILE_LAN, _) => Origin::Profile(NetworkProfile::Lan),
@@ -113,18 +113,19 @@ pub(super) fn profile(profile: NetworkProfile) -> Layer {
 /// The settings and paths that come from environment variables.
 pub(super) struct Environment {
     pub settings: Layer,
-    /// The variables that begin with `ASPEN_` but that Aspen does not know. Each comes with the known variable that was probably
-    /// meant, if there is a similar one.
+    /// The variables that begin with `ASPEN_` but that Aspen does not know. Each comes with the known
+    /// variable that was probably meant, if there is a similar one.
     pub unknown: Vec<(String, Option<String>)>,
     pub config_file: Option<PathBuf>,
     pub credentials_dir: Option<PathBuf>,
 }
 
-/// Reads the settings from the `ASPEN_*` environment variables, along with the paths of the configuration file and the systemd
-/// credentials.
+/// Reads the settings from the `ASPEN_*` environment variables, along with the paths of the configuration
+/// file and the systemd credentials.
 ///
-/// An unknown `ASPEN_*` variable is recorded for a warning, because it may be a typo. It is not an error, because Kubernetes
-/// sets variables such as `ASPEN_SERVICE_HOST` in every container if a service is called `aspen`.
+/// An unknown `ASPEN_*` variable is recorded for a warning, because it may be a typo. It is not an error,
+/// because Kubernetes sets variables such as `ASPEN_SERVICE_HOST` in every container if a service is called
+/// `aspen`.
 pub(super) fn environment(variables: &[(OsString, OsString)]) -> Result<Environment, ConfigError> {
     let mut environment = Environment {
         settings: Layer::new(ENVIRONMENT),
@@ -155,7 +156,8 @@ fn is_other(name: &OsStr) -> bool {
     schema::OTHER_VARIABLES.iter().any(|other| name == *other)
 }
 
-/// Returns the known environment variable whose name is most similar to the unknown `variable`, if one is close enough to suggest.
+/// Returns the known environment variable whose name is most similar to the unknown `variable`, if one is
+/// close enough to suggest.
 fn nearest_variable(variable: &str) -> Option<String> {
     // Compare the names without `ASPEN_`, because the shared prefix would make all of them look similar.
     let own = |name: &str| name.trim_start_matches(PREFIX).to_owned();
@@ -164,8 +166,8 @@ fn nearest_variable(variable: &str) -> Option<String> {
     schema::nearest(&own(variable), &known).map(|name| format!("{PREFIX}{name}"))
 }
 
-/// Converts the text of a flag or an environment variable to the type of the setting `key`. Text that does not parse is returned
-/// as a string, so that validation refuses it later.
+/// Converts the text of a flag or an environment variable to the type of the setting `key`. Text that does
+/// not parse is returned as a string, so that validation refuses it later.
 fn typed(key: &Key, text: &str) -> Value {
     match key.kind {
         Kind::Text => Value::from(text),
@@ -206,8 +208,9 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
     Ok(layer)
 }
 
-/// Converts the TOML parser's error to a `ConfigError`. Three cases get a specific error, in this order: the file looks like
-/// etcd's, the faulty line may hold a password, or that line has a non-ASCII character that looks like an ASCII one.
+/// Converts the TOML parser's error to a `ConfigError`. Three cases get a specific error, in this order: the
+/// file looks like etcd's, the faulty line may hold a password, or that line has a non-ASCII character that
+/// looks like an ASCII one.
 fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError {
     let path = path.to_owned();
     if advice::is_configuration(text) {
@@ -252,11 +255,11 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
                     }
                 }
             }
-            // Accept a known top-level key, but not a quoted name with a dot, such as `"kv.max_txn_ops"`. TOML does not read
-            // that as a key inside the table `kv`, so the last match arm refuses it.
+            // Accept a known top-level key, but not a quoted name with a dot, such as `"kv.max_txn_ops"`.
+            // TOML does not read that as a key inside the table `kv`, so the last match arm refuses it.
             _ if schema::find(name).is_some() && !name.contains('.') => {}
-            // This is the name of a settings table, such as `raft`, but its value is not a table. Let it pass here: it is
-            // refused later, when the settings are deserialized.
+            // This is the name of a settings table, such as `raft`, but its value is not a table. Let it pass
+            // here: it is refused later, when the settings are deserialized.
             _ if schema::is_table(name) => {}
             _ => {
                 return Err(
@@ -268,8 +271,9 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Returns an error that says where the setting `name` belongs, if it was written under the wrong TOML heading `table`. It may
-/// belong in another table or at the top level. Returns `None` if no such place is known for `name`.
+/// Returns an error that says where the setting `name` belongs, if it was written under the wrong TOML
+/// heading `table`. It may belong in another table or at the top level. Returns `None` if no such place is
+/// known for `name`.
 pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigError> {
     outside_its_table(path, name).or_else(|| {
         let is_general = schema::find(name).is_some() || schema::is_table(name);
@@ -282,8 +286,8 @@ pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigEr
 }
 
 fn outside_its_table(path: &Path, name: &str) -> Option<ConfigError> {
-    // Never suggest that a bare key belongs in the table `hiqlite`. That table's keys are common words, such as `tls` and
-    // `nodes`, so the operator probably meant something else.
+    // Never suggest that a bare key belongs in the table `hiqlite`. That table's keys are common words, such
+    // as `tls` and `nodes`, so the operator probably meant something else.
     let is_meant = |&(table, key): &(&str, &str)| {
         (key == name && table != "hiqlite") || name == format!("{table}.{key}")
     };
@@ -301,8 +305,8 @@ fn unknown_in_file(path: &Path, key: String) -> ConfigError {
     }
 }
 
-/// Returns one layer for each setting that the given etcd flags set. Each layer is named after its flag, so that errors can name
-/// the flag.
+/// Returns one layer for each setting that the given etcd flags set. Each layer is named after its flag, so
+/// that errors can name the flag.
 pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
     flags.etcd.settings().map(|(flag, name, text)| {
         let mut layer = Layer::new(flag);

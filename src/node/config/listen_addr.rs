@@ -1,5 +1,5 @@
-//! Parses and compares the addresses that a node listens on. As in etcd, the only allowed host name is `localhost`, because any
-//! other name could resolve to a different interface at each start.
+//! Parses and compares the addresses that a node listens on. As in etcd, the only allowed host name is
+//! `localhost`, because any other name could resolve to a different interface at each start.
 
 use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
 
@@ -10,14 +10,15 @@ pub(super) fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Soc
     parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether a listener that is bound to `addr` also accepts connections to `other`. That is so if the two are equal, or if `addr`
-/// is a wildcard address that includes `other` and has the same port.
+/// Whether a listener that is bound to `addr` also accepts connections to `other`. That is so if the two are
+/// equal, or if `addr` is a wildcard address that includes `other` and has the same port.
 pub(super) fn covers(addr: SocketAddr, other: SocketAddr) -> bool {
     let is_wider = addr.ip().is_unspecified() && (addr.is_ipv6() || other.is_ipv4());
     addr == other || (is_wider && addr.port() == other.port())
 }
 
-/// Whether `addr` can be reached only from this machine. That includes an IPv4 loopback address written in its IPv6 form.
+/// Whether `addr` can be reached only from this machine. That includes an IPv4 loopback address written in
+/// its IPv6 form.
 pub(super) fn is_loopback(addr: SocketAddr) -> bool {
     addr.ip().to_canonical().is_loopback()
 }

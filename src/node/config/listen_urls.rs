@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use crate::config::listen_addr::{self, covers, is_loopback};
 
-/// A parsed list of URLs to listen on. An address is left out if a wildcard address in the list covers it and has the same scheme.
+/// A parsed list of URLs to listen on. An address is left out if a wildcard address in the list covers it and
+/// has the same scheme.
 #[derive(Clone, Debug, Default)]
 pub struct ListenUrls {
-    /// The TCP addresses. The node advertises the first one, so they are sorted by preference: addresses with TLS come first,
-    /// and then addresses that other machines can reach.
+    /// The TCP addresses. The node advertises the first one, so they are sorted by preference: addresses with
+    /// TLS come first, and then addresses that other machines can reach.
     pub(crate) tcp: Vec<TcpUrl>,
     pub(crate) socket: Option<String>,
 }
@@ -40,8 +41,9 @@ impl ListenUrls {
         Ok(urls)
     }
 
-    /// Parses `--listen-metrics-urls`, which must give exactly one plain HTTP address. An address that a wildcard address in the
-    /// list covers is not counted. Several distinct addresses are refused; they are not merged into one wildcard address.
+    /// Parses `--listen-metrics-urls`, which must give exactly one plain HTTP address. An address that a
+    /// wildcard address in the list covers is not counted. Several distinct addresses are refused; they are
+    /// not merged into one wildcard address.
     pub(crate) fn parse_metrics(list: &str) -> Result<SocketAddr, &'static str> {
         let Self { tcp, socket } = Self::parse(list)?;
         match (&tcp[..], socket) {

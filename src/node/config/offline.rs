@@ -1,6 +1,8 @@
-//! Finds the data directory in the settings, for the commands that work on a stopped node, such as `aspen-node verify`.
+//! Finds the data directory in the settings, for the commands that work on a stopped node, such as
+//! `aspen-node verify`.
 //!
-//! The other settings are not validated, because they may need credentials that only the node's systemd service has.
+//! The other settings are not validated, because they may need credentials that only the node's systemd
+//! service has.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,12 +11,13 @@ use figment::Figment;
 
 use super::{ConfigError, bad_value, layers};
 
-/// Returns the `data_dir` that the configuration file sets, or else the one that the environment sets. Returns `None` if neither does.
+/// Returns the `data_dir` that the configuration file sets, or else the one that the environment sets.
+/// Returns `None` if neither does.
 ///
 /// # Errors
 ///
-/// If the file cannot be read or parsed, or has an unknown key. Also if a setting's environment variable is not UTF-8, or
-/// `data_dir` is not a path.
+/// If the file cannot be read or parsed, or has an unknown key. Also if a setting's environment variable is
+/// not UTF-8, or `data_dir` is not a path.
 pub fn configured_data_dir(
     file: &Path,
     environment: &[(OsString, OsString)],

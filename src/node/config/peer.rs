@@ -1,8 +1,8 @@
-//! An entry of `peers`. It is either another node's ticket, a string that encodes its ID, key and addresses, or a table with the
-//! same fields.
+//! An entry of `peers`. It is either another node's ticket, a string that encodes its ID, key and addresses,
+//! or a table with the same fields.
 //!
-//! The table is for operators who know a node's key and addresses before it has ever run, and who describe all nodes in one
-//! place. Only a configuration file can have a table.
+//! The table is for operators who know a node's key and addresses before it has ever run, and who describe
+//! all nodes in one place. Only a configuration file can have a table.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,8 @@ use super::text_or::TextOr;
 /// One entry of the `peers` setting, which describes another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerSetting {
-    /// A peer given as a ticket: a string that encodes its ID, key and addresses. `Sources::validate_peer` has checked the string.
+    /// A peer given as a ticket: a string that encodes its ID, key and addresses. `Sources::validate_peer`
+    /// has checked the string.
     Ticket(String),
     /// A peer given as a TOML table. The fields are, in order:
     ///
@@ -36,7 +37,8 @@ impl PeerSetting {
         }
     }
 
-    /// Returns the peer's addresses that were given as host names rather than IP addresses. A ticket has none.
+    /// Returns the peer's addresses that were given as host names rather than IP addresses. A ticket has
+    /// none.
     pub fn host_names(&self) -> &[HostName] {
         match self {
             Self::Ticket(_) => &[],

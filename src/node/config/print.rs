@@ -1,5 +1,5 @@
-//! Formats settings for output and for error messages. The full listing is valid TOML, with a comment beside each value that
-//! says where it was set.
+//! Formats settings for output and for error messages. The full listing is valid TOML, with a comment beside
+//! each value that says where it was set.
 
 use std::fmt::Write;
 
@@ -12,8 +12,8 @@ use super::key::{Key, Kind};
 use super::keys::KEYS;
 
 impl Loaded {
-    /// Renders every setting as TOML, with a comment that says where its value was set. The result is an equivalent
-    /// configuration file, except that passwords in URLs are replaced by `***`.
+    /// Renders every setting as TOML, with a comment that says where its value was set. The result is an
+    /// equivalent configuration file, except that passwords in URLs are replaced by `***`.
     pub fn render(&self) -> String {
         let mut text = String::from("# The effective settings, each with its source.\n");
         let mut open_table = "";
@@ -51,8 +51,8 @@ impl Loaded {
     }
 }
 
-/// Returns `value` for display, with the passwords in its URLs masked. The `users` and `roles` tables are returned unchanged,
-/// because a key prefix in them may look like a URL.
+/// Returns `value` for display, with the passwords in its URLs masked. The `users` and `roles` tables are
+/// returned unchanged, because a key prefix in them may look like a URL.
 fn shown(key: &Key, value: &Value) -> Value {
     match value {
         _ if key.kind == Kind::Tables => value.clone(),
@@ -61,8 +61,9 @@ fn shown(key: &Key, value: &Value) -> Value {
         {
             printable::address_without_password(text).into()
         }
-        // Mask passwords in `hiqlite.nodes` too. The list is validated only if Hiqlite is in use, so it may contain passwords.
-        // Join the items first, because a list from an environment variable is split at every comma, even inside a password.
+        // Mask passwords in `hiqlite.nodes` too. The list is validated only if Hiqlite is in use, so it may
+        // contain passwords. Join the items first, because a list from an environment variable is split at
+        // every comma, even inside a password.
         Value::Array(_, items) if key.name == "hiqlite.nodes" => {
             let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
             let hidden = printable::address_without_password(&list);
@@ -76,14 +77,14 @@ fn shown(key: &Key, value: &Value) -> Value {
     }
 }
 
-/// Returns the error message `text` without the passwords that occur in `value`. The message says why `value` is invalid, so it
-/// may quote them.
+/// Returns the error message `text` without the passwords that occur in `value`. The message says why `value`
+/// is invalid, so it may quote them.
 pub(super) fn reason(text: String, value: &Value) -> String {
     match value {
         Value::String(_, given) => printable::without_passwords_of(&text, given),
         Value::Array(_, items) => {
-            // Join the items first, to find a password that contains a comma: flags and environment variables are split at every
-            // comma.
+            // Join the items first, to find a password that contains a comma: flags and environment variables
+            // are split at every comma.
             let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
             items.iter().fold(printable::without_passwords_of(&text, &list), reason)
         }
@@ -94,7 +95,8 @@ pub(super) fn reason(text: String, value: &Value) -> String {
 
 /// Formats a value in TOML syntax, or as JSON if TOML cannot represent it.
 pub(super) fn toml(value: &Value) -> String {
-    // Fall back to JSON if the conversion fails, as it does for integers of 2^63 or more, which TOML cannot represent.
+    // Fall back to JSON if the conversion fails, as it does for integers of 2^63 or more, which TOML cannot
+    // represent.
     toml::Value::try_from(value)
         .map_or_else(|_| serde_json::to_string(value).unwrap_or_default(), |value| value.to_string())
 }
@@ -109,8 +111,8 @@ pub(super) fn short(value: &Value) -> String {
     }
 }
 
-/// Formats a refused value for an error message. The content of tables, such as `users`, is left out, because the operator may
-/// have written a password into one.
+/// Formats a refused value for an error message. The content of tables, such as `users`, is left out, because
+/// the operator may have written a password into one.
 pub(super) fn refused(key: &Key, value: &Value) -> String {
     if key.kind == Kind::Tables { "{ … }".to_owned() } else { short(value) }
 }

@@ -3,8 +3,8 @@
 use super::key::Key;
 use super::keys::KEYS;
 
-/// The environment variables that begin with `ASPEN_` but are not node settings. `ASPEN_CONFIG` names the configuration file,
-/// and the others belong to the command-line client.
+/// The environment variables that begin with `ASPEN_` but are not node settings. `ASPEN_CONFIG` names the
+/// configuration file, and the others belong to the command-line client.
 pub(super) const OTHER_VARIABLES: &[&str] = &[
     "ASPEN_CONFIG",
     "ASPEN_ADDR",
@@ -36,11 +36,11 @@ pub(super) fn is_table(name: &str) -> bool {
     KEYS.iter().any(|key| key.name.split_once('.').is_some_and(|(table, _)| table == name))
 }
 
-/// Returns the candidate that is most similar to the unknown `name`, for a "did you mean" hint. Returns `None` if no candidate
-/// is similar enough.
+/// Returns the candidate that is most similar to the unknown `name`, for a "did you mean" hint. Returns
+/// `None` if no candidate is similar enough.
 pub(super) fn nearest(name: &str, candidates: &[String]) -> Option<String> {
-    /// The Jaro similarity that a candidate must exceed to be suggested. Above this score, two names share most of their letters
-    /// in the same order. Suggestions with lower scores would mislead.
+    /// The Jaro similarity that a candidate must exceed to be suggested. Above this score, two names share
+    /// most of their letters in the same order. Suggestions with lower scores would mislead.
     const ALIKE: f64 = 0.8;
     let alike = |candidate: &&String| strsim::jaro(name, candidate);
     candidates

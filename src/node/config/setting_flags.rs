@@ -8,7 +8,8 @@ use super::keys::KEYS;
 /// The command-line values for the node's settings, plus the value of `--join`.
 #[derive(Clone, Debug, Default)]
 pub struct SettingFlags {
-    /// Each setting with the values that were given for its flags. Only a setting that is a list can have more than one value.
+    /// Each setting with the values that were given for its flags. Only a setting that is a list can have
+    /// more than one value.
     pub(super) values: Vec<(&'static Key, Vec<String>)>,
     /// The join ticket given with `--join`. It is kept apart from the settings because it is a secret.
     pub(super) join: Option<String>,
@@ -64,8 +65,8 @@ fn join() -> Arg {
     )
 }
 
-/// Refuses a blank value for `--join`. `--join "$(aspen ticket new)"` passes a blank value if that command fails. The node would
-/// then have no join ticket, and would bootstrap a cluster of its own.
+/// Refuses a blank value for `--join`. `--join "$(aspen ticket new)"` passes a blank value if that command
+/// fails. The node would then have no join ticket, and would bootstrap a cluster of its own.
 fn not_blank(ticket: &str) -> Result<String, &'static str> {
     if ticket.trim().is_empty() {
         return Err(

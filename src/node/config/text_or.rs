@@ -1,5 +1,5 @@
-//! Deserializes a setting that is either a string or a table. Unlike serde's untagged enums, it reports the specific error if
-//! the table is invalid.
+//! Deserializes a setting that is either a string or a table. Unlike serde's untagged enums, it reports the
+//! specific error if the table is invalid.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,7 +1,8 @@
 //! The settings `users`, `roles` and `auth_enabled`.
 //!
-//! Errors quote only names and paths, because a password may have been written into `users` by mistake. Loading the
-//! settings reads no password file, so that they can be validated on a machine without the secrets.
+//! Errors quote only names and paths, because a password may have been written into `users` by mistake.
+//! Loading the settings reads no password file, so that they can be validated on a machine without the
+//! secrets.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -46,9 +47,9 @@ impl RoleSetting {
 }
 
 impl Config {
-    /// Returns the configured users and roles, and reads each user's password file. A user whose password file is missing or
-    /// empty is skipped. That does not stop the node from starting, because the cluster may need the node's vote. This function
-    /// blocks.
+    /// Returns the configured users and roles, and reads each user's password file. A user whose password
+    /// file is missing or empty is skipped. That does not stop the node from starting, because the cluster
+    /// may need the node's vote. This function blocks.
     pub(crate) fn read_users(&self) -> Result<Declared, ConfigError> {
         let mut declared = Declared { enables_auth: self.auth_enabled, ..Declared::default() };
         for (name, RoleSetting { read, write, read_write }) in &self.roles {
@@ -77,8 +78,9 @@ impl Config {
         Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
     }
 
-    /// Reads a user's password from the file at `path`. Returns `None` if the file is missing or empty. An empty file counts as
-    /// missing, because a systemd unit may get an empty file in place of a missing credential.
+    /// Reads a user's password from the file at `path`. Returns `None` if the file is missing or empty. An
+    /// empty file counts as missing, because a systemd unit may get an empty file in place of a missing
+    /// credential.
     fn read_password(&self, user: &str, path: &Path) -> Result<Option<Password>, ConfigError> {
         let user = user.to_owned();
         match secret_file::read(path, self.credentials_dir.as_deref()) {
@@ -127,8 +129,8 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Returns an error message for an invalid entry at the dotted `path` within `users` or `roles`. It leaves out the value, which
-/// may be a password.
+/// Returns an error message for an invalid entry at the dotted `path` within `users` or `roles`. It leaves
+/// out the value, which may be a password.
 pub(super) fn reason(path: &str, kind: &figment::error::Kind) -> String {
     match kind {
         figment::error::Kind::UnknownField(..) => format!("{path} is not a setting"),

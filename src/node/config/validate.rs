@@ -1,5 +1,5 @@
-//! Validates what the types of the settings cannot express: the relations between settings, the files that they name, and the
-//! ranges of numbers.
+//! Validates what the types of the settings cannot express: the relations between settings, the files that
+//! they name, and the ranges of numbers.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +18,8 @@ use super::{
 };
 use crate::logging;
 
-/// The most client URLs that a node may advertise. They are limited because every status report of the node includes them.
+/// The most client URLs that a node may advertise. They are limited because every status report of the node
+/// includes them.
 pub(super) const CLIENT_URLS_MAX_COUNT: usize = 16;
 
 /// Refuses settings that a node could not run with.
@@ -44,8 +45,9 @@ pub(super) fn check(
     check_secret_key(loaded)
 }
 
-/// Returns an error if a new node would start a single-node cluster although `ETCD_INITIAL_CLUSTER` lists several members. Aspen
-/// does not use that variable, but it shows that the operator expects a larger cluster.
+/// Returns an error if a new node would start a single-node cluster although `ETCD_INITIAL_CLUSTER` lists
+/// several members. Aspen does not use that variable, but it shows that the operator expects a larger
+/// cluster.
 fn check_etcd_cluster(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     let count = loaded.etcd_variables.member_count;
@@ -96,8 +98,8 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
                           such as http://192.0.2.1:4602";
             return Err(loaded.refused("serve_relay", reason));
         }
-        // Without `iroh_relay`, the relay's URL is built from this address. So refuse an IPv6 scope ID, which is valid only on
-        // this machine and cannot be part of a URL.
+        // Without `iroh_relay`, the relay's URL is built from this address. So refuse an IPv6 scope ID, which
+        // is valid only on this machine and cannot be part of a URL.
         if matches!(addr, SocketAddr::V6(addr) if addr.scope_id() != 0) && names_none {
             let reason = "an IPv6 address with a scope is valid only on this machine, so set iroh_relay to the \
                           URL at which other nodes reach the relay";
@@ -115,7 +117,8 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
 fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) -> Result<(), ConfigError> {
     let config = &loaded.config;
     for (key, path) in config.clone().paths_mut() {
-        // Skip the paths of the cluster secret and of Hiqlite's secrets. They are checked elsewhere, and only if they are in use.
+        // Skip the paths of the cluster secret and of Hiqlite's secrets. They are checked elsewhere, and only
+        // if they are in use.
         let is_checked_later = key == "cluster_secret_file" || key.starts_with("hiqlite.");
         if !is_checked_later && path.as_os_str().is_empty() {
             return Err(loaded.refused(key, "the path is empty"));
@@ -136,8 +139,8 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     check_clients(config).map_err(|reason| loaded.refused("client_keys", reason))
 }
 
-/// Checks that a machine name is a single word, without commas, and is not too long. The name is shown in tables and logs. It
-/// must not be a number, because commands that accept a name would read it as a node ID.
+/// Checks that a machine name is a single word, without commas, and is not too long. The name is shown in
+/// tables and logs. It must not be a number, because commands that accept a name would read it as a node ID.
 fn check_name(name: Option<&str>) -> Result<(), String> {
     /// The longest machine name, which equals the maximum length of a DNS name.
     const NAME_MAX_BYTES: usize = 253;
@@ -216,7 +219,8 @@ fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
         _ => {}
     }
     let Some(path) = loaded.config.http_token_path() else {
-        // `to_canonical` makes an IPv4 loopback address count as loopback even in its IPv6 form (`::ffff:127.0.0.1`).
+        // `to_canonical` makes an IPv4 loopback address count as loopback even in its IPv6 form
+        // (`::ffff:127.0.0.1`).
         if !http_addr.ip().to_canonical().is_loopback() && !loaded.config.authenticates_clients() {
             return Err(ConfigError::TokenMissing {
                 http_addr: *http_addr,

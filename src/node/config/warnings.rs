@@ -1,13 +1,13 @@
-//! Warnings about settings that are valid, but are unlikely to do what the operator meant. Earlier releases accepted these
-//! settings, so they are never refused.
+//! Warnings about settings that are valid, but are unlikely to do what the operator meant. Earlier releases
+//! accepted these settings, so they are never refused.
 
 use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 
 use super::{Config, home, secret_file};
 
 impl Config {
-    /// Returns warnings about settings, paths and secret files that probably do not do what the operator meant. This function
-    /// blocks on file I/O.
+    /// Returns warnings about settings, paths and secret files that probably do not do what the operator
+    /// meant. This function blocks on file I/O.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = home::warnings(self);
         warnings.extend(self.secret_warnings());

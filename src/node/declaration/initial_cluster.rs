@@ -1,4 +1,5 @@
-//! `InitialCluster`: the configured host names at which nodes find each other, and the secret that they share.
+//! `InitialCluster`: the configured host names at which nodes find each other, and the secret that they
+//! share.
 
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_transport::network::address_book::host_names::HostName;
@@ -6,7 +7,8 @@ use aspen_transport::peer::bootstrap::by_name::caller::PolledName;
 
 use crate::config::Config;
 
-/// The parsed hosts of the setting `initial_cluster`, with the secret that was read from `cluster_secret_file`.
+/// The parsed hosts of the setting `initial_cluster`, with the secret that was read from
+/// `cluster_secret_file`.
 #[derive(Clone)]
 pub(crate) struct InitialCluster {
     /// The hosts in `initial_cluster`, each with its port, sorted.
@@ -15,7 +17,8 @@ pub(crate) struct InitialCluster {
 }
 
 impl InitialCluster {
-    /// Returns `None` if `initial_cluster` is empty. A secret that only `auto_tls` uses admits no node by its name.
+    /// Returns `None` if `initial_cluster` is empty. A secret that only `auto_tls` uses admits no node by its
+    /// name.
     pub(crate) fn of(config: &Config, secret: &ClusterSecrets) -> Option<Self> {
         (!config.initial_cluster.is_empty())
             .then(|| Self { names: config.member_names(), secret: secret.clone() })

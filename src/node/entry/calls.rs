@@ -1,5 +1,5 @@
-//! The network calls with which this node finds and joins its cluster. The driver of the entry state machine makes them, both
-//! before and after this node's Raft has started.
+//! The network calls with which this node finds and joins its cluster. The driver of the entry state machine
+//! makes them, both before and after this node's Raft has started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,9 +26,10 @@ use super::{Driver, Node, blocking, lock, poll};
 use crate::declaration::InitialCluster;
 use crate::error::NodeError;
 
-/// The minimum time that a running node spends on a probe (a search for cluster members) that finds no leader. The wait uses
-/// `idle_pause`, so it gets longer while the node is busy, which makes a busy node probe less often. An idle node is not slowed
-/// down, because it already pauses longer than this between two requests for a new node ID.
+/// The minimum time that a running node spends on a probe (a search for cluster members) that finds no
+/// leader. The wait uses `idle_pause`, so it gets longer while the node is busy, which makes a busy node
+/// probe less often. An idle node is not slowed down, because it already pauses longer than this between two
+/// requests for a new node ID.
 const FUTILE_PROBE_PAUSE: Duration = Duration::from_millis(400);
 
 impl Driver<'_> {
@@ -39,8 +40,8 @@ impl Driver<'_> {
         }
     }
 
-    /// Returns a client for calling the hosts in `initial_cluster`, which authenticates with the cluster secret. Returns `None`
-    /// if a configuration reload has just removed `initial_cluster`.
+    /// Returns a client for calling the hosts in `initial_cluster`, which authenticates with the cluster
+    /// secret. Returns `None` if a configuration reload has just removed `initial_cluster`.
     fn caller(&self, endpoint: &NodeEndpoint) -> Option<Caller> {
         Some(Caller::new(endpoint, self.settings.borrow().names.as_ref()?.secret.clone()))
     }
@@ -49,8 +50,9 @@ impl Driver<'_> {
         let Node::Starting(node) = self.node else {
             return Ok(Event::Polled(self.standings(names).await?, BTreeSet::new()));
         };
-        // Call `incarnation` for its side effect: it creates the node's metadata, still without a node ID. If the node is later
-        // started without `initial_cluster`, that metadata keeps it from bootstrapping a single-node cluster.
+        // Call `incarnation` for its side effect: it creates the node's metadata, still without a node ID. If
+        // the node is later started without `initial_cluster`, that metadata keeps it from bootstrapping a
+        // single-node cluster.
         node.incarnation()?;
         Ok(Event::Polled(self.standings(names).await?, node.take_dialed()))
     }
@@ -146,9 +148,9 @@ impl Driver<'_> {
         Ok(Event::Probed(found, blocking(move || markers::read(&RealDisk, &dir)).await))
     }
 
-    /// Resolves the host names in the settings `peers` and `initial_cluster`, and returns nodes with their keys and addresses. A
-    /// host in `peers` gets the key from its entry. A host in `initial_cluster` is called, and yields the other nodes that
-    /// answer there.
+    /// Resolves the host names in the settings `peers` and `initial_cluster`, and returns nodes with their
+    /// keys and addresses. A host in `peers` gets the key from its entry. A host in `initial_cluster` is
+    /// called, and yields the other nodes that answer there.
     async fn nodes_at_host_names(&self) -> Result<Vec<NodeInfo>, NodeError> {
         let settings = self.settings.borrow().clone();
         let mut hosts = Vec::new();

@@ -1,4 +1,5 @@
-//! Resolves a host name, and asks each node at that host whether it belongs to a cluster. The answer is called the node's affiliation.
+//! Resolves a host name, and asks each node at that host whether it belongs to a cluster. The answer is
+//! called the node's affiliation.
 
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_model::NodeInfo;

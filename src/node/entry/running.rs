@@ -1,5 +1,5 @@
-//! Carries out actions for the state machine that keeps this machine a member of its cluster (`aspen_membership::entry`). This
-//! module covers the time while the node's Raft is running.
+//! Carries out actions for the state machine that keeps this machine a member of its cluster
+//! (`aspen_membership::entry`). This module covers the time while the node's Raft is running.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -25,20 +25,22 @@ use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 use crate::restart::Restart;
 
-/// The handles to a node whose Raft is running. They are used to carry out the actions that keep the node a member of its cluster.
+/// The handles to a node whose Raft is running. They are used to carry out the actions that keep the node a
+/// member of its cluster.
 #[derive(Clone)]
 pub(crate) struct Running {
     pub dialer: Dialer,
     pub raft: RaftHandle,
     pub bootstrap: StaticBootstrap,
     pub tickets: NameTickets,
-    /// The status message that tells the operator what the node is waiting for before it has a cluster. It is `None` if the node
-    /// may bootstrap a cluster by itself.
+    /// The status message that tells the operator what the node is waiting for before it has a cluster. It is
+    /// `None` if the node may bootstrap a cluster by itself.
     pub progress: Option<BootstrapStatus>,
 }
 
-/// Drives the state machine that keeps a running node in its cluster. Runs until this future is dropped, or until the state
-/// machine fails. If the state machine asks for a restart, the request is passed on to `restart`.
+/// Drives the state machine that keeps a running node in its cluster. Runs until this future is dropped, or
+/// until the state machine fails. If the state machine asks for a restart, the request is passed on to
+/// `restart`.
 pub(crate) async fn keep_member(
     node: Running,
     settings: watch::Receiver<MemberSettings>,
@@ -128,9 +130,9 @@ impl Running {
         Ok(())
     }
 
-    /// Returns the nodes that this node can ask to let it join: those in `of_ticket`, and all others in the address book.
-    /// `of_ticket` holds the members that the join ticket names, beginning with the one that answered most recently. Those
-    /// members come first in the result, in the same order.
+    /// Returns the nodes that this node can ask to let it join: those in `of_ticket`, and all others in the
+    /// address book. `of_ticket` holds the members that the join ticket names, beginning with the one that
+    /// answered most recently. Those members come first in the result, in the same order.
     pub(super) fn known_members(&self, of_ticket: &[Peer]) -> Vec<Peer> {
         let mut members = self.dialer.book().all();
         let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
@@ -170,8 +172,8 @@ impl Running {
         self.tickets.cluster.bootstrap(cluster_id, others).await.map_err(|error| error.to_string())
     }
 
-    /// Applies the current `initial_cluster` setting, which a reload can change. It updates the host names in the address book,
-    /// and replaces the `NameServer` that answers nodes calling this one by host name.
+    /// Applies the current `initial_cluster` setting, which a reload can change. It updates the host names in
+    /// the address book, and replaces the `NameServer` that answers nodes calling this one by host name.
     pub(super) fn follow_names(&self, settings: &watch::Receiver<MemberSettings>, servers: &NameServers) {
         let in_force = settings.borrow().clone();
         self.resolve_names(&in_force);
@@ -205,15 +207,16 @@ impl Running {
         Ok(Answer::Admitted(secret))
     }
 
-    /// Publishes which member is at each host name in `initial_cluster`, as recorded in this node's metadata. The mapping from
-    /// host names to public keys goes into this node's reports to the leader, and into the transport's address book.
+    /// Publishes which member is at each host name in `initial_cluster`, as recorded in this node's metadata.
+    /// The mapping from host names to public keys goes into this node's reports to the leader, and into the
+    /// transport's address book.
     fn publish_names(&self, settings: &MemberSettings) {
         settings.declare(&self.tickets.metadata, self.replica());
         self.resolve_names(settings);
     }
 
-    /// Tells the address book which host name in `initial_cluster` belongs to which member, so that the transport can resolve
-    /// the name to find the member's new addresses.
+    /// Tells the address book which host name in `initial_cluster` belongs to which member, so that the
+    /// transport can resolve the name to find the member's new addresses.
     fn resolve_names(&self, settings: &MemberSettings) {
         let keys = self.tickets.metadata.roster().keys;
         for name in settings.names.iter().flat_map(|listed| &listed.names) {

@@ -1,8 +1,10 @@
-//! Carries out actions for the state machine that gets this machine into its cluster (`aspen_membership::entry`). This module
-//! covers the time before Raft starts, when the data directory is locked but not yet opened. Other nodes are contacted through a
-//! temporary network endpoint that has no node ID.
+//! Carries out actions for the state machine that gets this machine into its cluster
+//! (`aspen_membership::entry`). This module covers the time before Raft starts, when the data directory is
+//! locked but not yet opened. Other nodes are contacted through a temporary network endpoint that has no node
+//! ID.
 //!
-//! The endpoint is bound only when it is first needed, so a node that is already a member starts without binding it.
+//! The endpoint is bound only when it is first needed, so a node that is already a member starts without
+//! binding it.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -55,26 +57,28 @@ pub(crate) struct Starting {
     /// The error with which the node's previous run failed, if any.
     failure: Option<String>,
     plan: Mutex<Option<Plan>>,
-    /// The position of the last committed log entry. It is set when `examine` inspects the data directory after a failure.
+    /// The position of the last committed log entry. It is set when `examine` inspects the data directory
+    /// after a failure.
     pub(super) committed: Mutex<Option<Position>>,
     /// A description of the corruption that `repair` has fixed. It is set only after a successful repair.
     repaired: OnceLock<String>,
     for_endpoint: EndpointSettings,
     book: AddressBook,
-    /// The temporary network endpoint, and the task that serves its incoming connections. Both are created on first use.
+    /// The temporary network endpoint, and the task that serves its incoming connections. Both are created on
+    /// first use.
     port: OnceCell<(Arc<NodeEndpoint>, AbortOnDropHandle<()>)>,
     relay: OnceLock<AbortOnDropHandle<()>>,
     servers: NameServers,
-    /// The host names by which other nodes have called this node. The set is emptied each time that this node polls the hosts in
-    /// `initial_cluster`.
+    /// The host names by which other nodes have called this node. The set is emptied each time that this node
+    /// polls the hosts in `initial_cluster`.
     dialed: Arc<Mutex<BTreeSet<String>>>,
     status: BootstrapStatus,
     waiting: OnceLock<AbortOnDropHandle<()>>,
 }
 
 impl Starting {
-    /// Creates the driver's state for a node whose Raft has not started yet. The network endpoint is not bound yet. `ticket` is
-    /// the join ticket from the settings.
+    /// Creates the driver's state for a node whose Raft has not started yet. The network endpoint is not
+    /// bound yet. `ticket` is the join ticket from the settings.
     pub fn new(
         settings: &MemberSettings,
         identity: &Identity,
@@ -96,8 +100,8 @@ impl Starting {
             committed: Mutex::default(),
             repaired: OnceLock::new(),
             for_endpoint: endpoint_settings(config, identity, reach, config.http_addr, AccessList::default()),
-            // The node ID is a placeholder. This temporary endpoint takes no part in Raft, so the IDs in its address book only
-            // need to be distinct.
+            // The node ID is a placeholder. This temporary endpoint takes no part in Raft, so the IDs in its
+            // address book only need to be distinct.
             book: AddressBook::new(NodeId(u64::MAX), key),
             port: OnceCell::new(),
             relay: OnceLock::new(),
@@ -108,9 +112,9 @@ impl Starting {
         })
     }
 
-    /// Tries to make the node usable again after its previous run ended with `failure`, or after its key pair has changed. This
-    /// either repairs the data, or asks the cluster for a new node ID. Returns a description of the corruption that was
-    /// repaired, if any.
+    /// Tries to make the node usable again after its previous run ended with `failure`, or after its key pair
+    /// has changed. This either repairs the data, or asks the cluster for a new node ID. Returns a
+    /// description of the corruption that was repaired, if any.
     ///
     /// # Errors
     ///
@@ -132,8 +136,8 @@ impl Starting {
         }
     }
 
-    /// Obtains a node ID from the cluster, if this node still needs one assigned. Returns the join ticket, if any, with which
-    /// the node later asks to be added as a member.
+    /// Obtains a node ID from the cluster, if this node still needs one assigned. Returns the join ticket, if
+    /// any, with which the node later asks to be added as a member.
     pub async fn settle(mut self: Box<Self>) -> Result<Option<JoinTicket>, NodeError> {
         let (directory, stored) = match self.has_metadata.then(|| self.open()).transpose()? {
             Some(metadata) => (Some(facts::directory(&metadata)), stored_ticket(&metadata)?),
@@ -177,8 +181,8 @@ impl Starting {
     pub(super) fn store(&self, record: Record) -> Result<(), NodeError> {
         match record {
             Record::Id(node_id, cluster_id, members) => {
-                // Create an empty log before storing the ID. Once the directory belongs to a cluster, a missing log is treated
-                // as data loss.
+                // Create an empty log before storing the ID. Once the directory belongs to a cluster, a
+                // missing log is treated as data loss.
                 drop(DiskLog::open_on(self.disk.clone(), &self.dir().join(LOG_DIR), Arc::default())?);
                 Ok(self.open()?.name(node_id, cluster_id, &members)?)
             }
@@ -233,8 +237,8 @@ impl Starting {
     pub(super) fn show(&self, state: State, message: &str) {
         self.status.set_message(&state.label(message));
         match state {
-            // While the node is joining with a ticket, update only systemd's status text, and do not report the node as ready.
-            // The join has a timeout, so `systemctl start` can wait for its outcome.
+            // While the node is joining with a ticket, update only systemd's status text, and do not report
+            // the node as ready. The join has a timeout, so `systemctl start` can wait for its outcome.
             State::Redeeming => systemd::show(&self.status.message()),
             _ => {
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
@@ -253,8 +257,8 @@ impl Starting {
         Ok((endpoint.clone(), spawn(unnamed::serve(endpoint, self.servers.subscribe()))))
     }
 
-    /// Adds these nodes to the temporary endpoint's address book. The endpoint then uses their relays, and lets them use this
-    /// node's relay.
+    /// Adds these nodes to the temporary endpoint's address book. The endpoint then uses their relays, and
+    /// lets them use this node's relay.
     pub(super) fn declare<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeInfo>) {
         for info in nodes {
             let node_id = NodeId(self.book.all().len() as u64 + 1);
@@ -262,11 +266,11 @@ impl Starting {
         }
     }
 
-    /// Starts this node's relay server before Raft starts, if a relay server is configured and not yet running. The other
-    /// members may need it to reach each other and form a quorum.
+    /// Starts this node's relay server before Raft starts, if a relay server is configured and not yet
+    /// running. The other members may need it to reach each other and form a quorum.
     ///
-    /// The server does not have to free its port for the relay server of the regular startup. It runs only while the node
-    /// applies for a new node ID, and the process then restarts before it runs Raft.
+    /// The server does not have to free its port for the relay server of the regular startup. It runs only
+    /// while the node applies for a new node ID, and the process then restarts before it runs Raft.
     pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
         if self.relay.get().is_none()
             && let Some(listener) = listen_for_relay(&self.settings.config)?
@@ -277,9 +281,9 @@ impl Starting {
         Ok(())
     }
 
-    /// Sets the `affiliation` (whether this node belongs to a cluster) with which this node answers calls to its host name. With
-    /// `None`, such calls are rejected. A new `Some` is ignored while an answer is already set, so pass `None` first to replace
-    /// an answer.
+    /// Sets the `affiliation` (whether this node belongs to a cluster) with which this node answers calls to
+    /// its host name. With `None`, such calls are rejected. A new `Some` is ignored while an answer is
+    /// already set, so pass `None` first to replace an answer.
     pub(super) fn answer_with(&self, affiliation: Option<Affiliation>) {
         if affiliation.is_some() == self.servers.borrow().is_some() {
             return;

@@ -17,7 +17,8 @@ fn fuzz() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
 }
 
-/// Returns the name and the bytes of each input: the files in the target's directory, and the lines of its pack.
+/// Returns the name and the bytes of each input: the files in the target's directory, and the lines of its
+/// pack.
 fn corpus(target: &Target) -> Vec<(String, Vec<u8>)> {
     let dir = fuzz().join("corpus").join(target.name);
     let mut inputs = Vec::new();

@@ -9,8 +9,8 @@ use tracing_subscriber::fmt::format::{DefaultFields, Format, Json, JsonFields, W
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Formats the message and fields of log events and spans as text, with control characters escaped and passwords hidden. The
-/// rest of the line is not escaped, so it keeps its colours.
+/// Formats the message and fields of log events and spans as text, with control characters escaped and
+/// passwords hidden. The rest of the line is not escaped, so it keeps its colours.
 pub(super) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {

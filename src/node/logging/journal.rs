@@ -1,10 +1,11 @@
-//! Logs to systemd's journal, with structured fields for finding the lines of a node, a term, a peer or a request.
+//! Logs to systemd's journal, with structured fields for finding the lines of a node, a term, a peer or a
+//! request.
 //!
-//! An event's own fields become `ASPEN_PEER`, `ASPEN_REQUEST_ID` and so on. Every line also has `ASPEN_NODE_ID` and `ASPEN_TERM`
-//! once they are known. These names must stay stable.
+//! An event's own fields become `ASPEN_PEER`, `ASPEN_REQUEST_ID` and so on. Every line also has
+//! `ASPEN_NODE_ID` and `ASPEN_TERM` once they are known. These names must stay stable.
 //!
-//! `tracing-journald` blocks if journald does not read from its socket. So each event is copied, and sent from the log writer's
-//! own thread.
+//! `tracing-journald` blocks if journald does not read from its socket. So each event is copied, and sent
+//! from the log writer's own thread.
 
 use std::sync::{Arc, Mutex};
 use std::{fmt, io};
@@ -23,11 +24,12 @@ use super::writer::Writer;
 /// The prefix of each field's name in the journal.
 const PREFIX: &str = "ASPEN";
 
-/// The node ID and the Raft term, as the names and values of two fields that are added to every journal line. It is `None` until
-/// they are known.
+/// The node ID and the Raft term, as the names and values of two fields that are added to every journal line.
+/// It is `None` until they are known.
 type Common = Option<[(&'static str, u64); 2]>;
 
-/// A tracing layer that sends log events to systemd's journal. Clones share the same socket, writer thread and fields.
+/// A tracing layer that sends log events to systemd's journal. Clones share the same socket, writer thread
+/// and fields.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Journal")]
 pub(super) struct Journal {
@@ -102,7 +104,8 @@ impl Socket {
     }
 
     fn send(&mut self, line: &Line) {
-        // If the node ID or the term has changed, open a new journald layer, because the fixed fields of a layer cannot be changed.
+        // If the node ID or the term has changed, open a new journald layer, because the fixed fields of a
+        // layer cannot be changed.
         if line.common != self.common
             && let Ok(renamed) = Self::open(line.common)
         {

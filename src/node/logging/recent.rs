@@ -4,7 +4,8 @@
 //!
 //! # Invariants
 //!
-//! At most `RECENT_PROBLEMS_MAX_COUNT` events are kept, and each message is truncated to `RECENT_PROBLEM_MAX_BYTES`.
+//! At most `RECENT_PROBLEMS_MAX_COUNT` events are kept, and each message is truncated to
+//! `RECENT_PROBLEM_MAX_BYTES`.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Keeps log filters working that name modules by the paths that they had in earlier releases.
 //!
-//! A filter's target is a module path, so it changes when code moves. Here a filter selects a module by any path that the module
-//! had in any release. If several directives match, the most specific one wins, just as it would with today's paths. That is the
-//! directive that leaves the shortest part of a path unmatched.
+//! A filter's target is a module path, so it changes when code moves. Here a filter selects a module by any
+//! path that the module had in any release. If several directives match, the most specific one wins, just as
+//! it would with today's paths. That is the directive that leaves the shortest part of a path unmatched.
 //!
 //! ```text
 //! warn,aspen::storage=debug,aspen::storage::log_redb=off   adds   aspen_store=debug,aspen_store::wal=off
@@ -13,8 +13,9 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// The module renames up to release 0.1.4, used to translate old log filters. Each row has a module's path in 0.1.4, followed by
-/// its earlier paths. A submodule without a row of its own is renamed along with its parent.
+/// The module renames up to release 0.1.4, used to translate old log filters. Each row has a module's path in
+/// 0.1.4, followed by its earlier paths. A submodule without a row of its own is renamed along with its
+/// parent.
 const MODULES: &[(&str, &[&str])] = &[
     ("aspen_access", &["aspen_node::access"]),
     ("aspen_access::open_files", &["aspen::node::open_files", "aspen_node::open_files"]),
@@ -155,10 +156,11 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::wire::mux", &["aspen::transport::numbered", "aspen_node::transport::numbered"]),
 ];
 
-/// The module renames since release 0.1.4, used to translate old log filters. Only modules that log are listed. Each row has the
-/// current path, followed by the earlier paths from 0.1.4 on.
+/// The module renames since release 0.1.4, used to translate old log filters. Only modules that log are
+/// listed. Each row has the current path, followed by the earlier paths from 0.1.4 on.
 ///
-/// When a module that logs moves, add a row. If it already has one, put the new path first, and add the old path to the list.
+/// When a module that logs moves, add a row. If it already has one, put the new path first, and add the old
+/// path to the list.
 const MOVED_MODULES: Modules<'static> = &[
     ("aspen_raft::consensus::checked_network", &["aspen_raft::consensus::timed_network"]),
     ("aspen_service", &["aspen_raft::service"]),
@@ -204,7 +206,8 @@ const MOVED_MODULES: Modules<'static> = &[
 
 type Modules<'a> = &'a [(&'a str, &'a [&'a str])];
 
-/// One directive of a filter, such as `aspen_store=debug`. A directive that is only a level, such as `info`, has an empty target.
+/// One directive of a filter, such as `aspen_store=debug`. A directive that is only a level, such as `info`,
+/// has an empty target.
 struct Directive<'a> {
     target: &'a str,
     /// The part of the directive after the target, such as `=debug` or `[{peer}]=trace`.
@@ -221,8 +224,8 @@ impl<'a> Directive<'a> {
     }
 }
 
-/// Makes a log filter work even if it names modules by their paths in earlier releases. Returns `filter` with extra directives
-/// that select the same code under its current paths.
+/// Makes a log filter work even if it names modules by their paths in earlier releases. Returns `filter` with
+/// extra directives that select the same code under its current paths.
 pub(super) fn translate(filter: &str) -> String {
     translate_by(MODULES, MOVED_MODULES, filter)
 }
@@ -242,8 +245,8 @@ fn translate_by(modules: Modules<'_>, moved: Modules<'_>, filter: &str) -> Strin
     for target in &targets {
         let names = Vec::from_iter(names_of(moved, target).iter().flat_map(|name| names_of(modules, name)));
         let winner = closest(&by_target, &names);
-        // Check whether a directive was already added for a parent module. That directive would apply to this target too, so the
-        // target then needs one of its own.
+        // Check whether a directive was already added for a parent module. That directive would apply to this
+        // target too, so the target then needs one of its own.
         let is_shadowed = added.iter().any(|parent| target.starts_with(parent));
         if is_shadowed || winner.is_some_and(|winner| !target.starts_with(winner.target)) {
             translated += &format!(",{target}{}", winner.map_or("=off", |winner| &winner.rest));
@@ -259,7 +262,8 @@ fn translate_by(modules: Modules<'_>, moved: Modules<'_>, filter: &str) -> Strin
     translated
 }
 
-/// Returns the path that `target` has after the renames in the table `modules`. A target that was not renamed is returned unchanged.
+/// Returns the path that `target` has after the renames in the table `modules`. A target that was not renamed
+/// is returned unchanged.
 fn later_name(modules: Modules<'_>, target: &str) -> String {
     let names = modules.iter().flat_map(|&(today, earlier)| earlier.iter().map(move |&name| (today, name)));
     let matches = names.filter_map(|(today, name)| Some((today, target.strip_prefix(name)?)));
@@ -268,22 +272,22 @@ fn later_name(modules: Modules<'_>, target: &str) -> String {
         .map_or_else(|| target.to_owned(), |(today, below)| format!("{today}{below}"))
 }
 
-/// Returns all paths that the module `target` has had according to the rename table `modules`: the earlier paths first, then
-/// `target` itself.
+/// Returns all paths that the module `target` has had according to the rename table `modules`: the earlier
+/// paths first, then `target` itself.
 fn names_of(modules: Modules<'_>, target: &str) -> Vec<String> {
     let rows = modules.iter().filter_map(|&(today, earlier)| Some((earlier, target.strip_prefix(today)?)));
     let (earlier, below) = rows.min_by_key(|(_, below)| below.len()).unwrap_or_default();
     earlier.iter().map(|name| format!("{name}{below}")).chain([target.to_owned()]).collect()
 }
 
-/// Returns the directive that is the most specific match for a module. `names` are all the paths that the module has had. If
-/// several directives match equally well, the last one wins.
+/// Returns the directive that is the most specific match for a module. `names` are all the paths that the
+/// module has had. If several directives match equally well, the last one wins.
 fn closest<'a, 'b>(directives: &'a [Directive<'b>], names: &[String]) -> Option<&'a Directive<'b>> {
     let matches = directives.iter().filter_map(|directive| {
         let unmatched =
             names.iter().filter_map(|name| name.strip_prefix(directive.target)).map(str::len).min()?;
-        // A target such as `aspen` matches all of Aspen's crates, just as a global level does. It therefore ranks below any
-        // target that names a specific crate or module.
+        // A target such as `aspen` matches all of Aspen's crates, just as a global level does. It therefore
+        // ranks below any target that names a specific crate or module.
         let names_module = !"aspen".starts_with(directive.target);
         Some(((names_module, Reverse(unmatched), directive.target.len()), directive))
     });

@@ -1,7 +1,8 @@
 //! Writes log lines on a dedicated thread, so that a full pipe or a hanging journald does not stop the node.
 //!
-//! Normally a caller waits until its line is written, so a crash loses no lines. While the output is slow or stalled, callers
-//! queue their lines and do not wait. Lines that do not fit into the queue are counted and dropped.
+//! Normally a caller waits until its line is written, so a crash loses no lines. While the output is slow or
+//! stalled, callers queue their lines and do not wait. Lines that do not fit into the queue are counted and
+//! dropped.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,8 +10,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-/// The total time per second that logging callers may spend blocked, waiting for their lines to be written. It is far below an
-/// election timeout.
+/// The total time per second that logging callers may spend blocked, waiting for their lines to be written.
+/// It is far below an election timeout.
 const WAIT_PER_SECOND: Duration = Duration::from_millis(200);
 
 /// How long an exiting process waits for the queued lines to be written.
@@ -56,14 +57,15 @@ struct Backlog {
     dropped_lines: AtomicU64,
 }
 
-/// How long callers have been blocked on log writes in the current one-second window. `WAIT_PER_SECOND` limits this time.
+/// How long callers have been blocked on log writes in the current one-second window. `WAIT_PER_SECOND`
+/// limits this time.
 struct Waited {
     since: Instant,
     time: Duration,
 }
 
-/// A handle that passes log lines to the writer thread. Its [`Write`] implementation sends them to stderr, and treats each write
-/// as one line.
+/// A handle that passes log lines to the writer thread. Its [`Write`] implementation sends them to stderr,
+/// and treats each write as one line.
 pub(super) struct Writer {
     queue: SyncSender<Line>,
     backlog: Arc<Backlog>,
@@ -81,8 +83,9 @@ impl Writer {
         Ok(Arc::new(writer))
     }
 
-    /// Runs `write`, a function that writes one log line, on the writer thread. This waits for the write, unless the output is
-    /// stalled or `WAIT_PER_SECOND` is used up. If the queue is full, the line is dropped and counted.
+    /// Runs `write`, a function that writes one log line, on the writer thread. This waits for the write,
+    /// unless the output is stalled or `WAIT_PER_SECOND` is used up. If the queue is full, the line is
+    /// dropped and counted.
     pub(super) fn line(&self, write: impl FnOnce() + Send + 'static) {
         let Some(written) = enqueue(&self.queue, write) else {
             self.backlog.dropped_lines.fetch_add(1, Relaxed);
@@ -129,8 +132,8 @@ fn drain(lines: &Receiver<Line>, backlog: &Backlog) {
         }
         let dropped = backlog.dropped_lines.swap(0, Relaxed);
         if dropped > 0 {
-            // Mark the output as stalled, so that logging the warning below does not block. The warning is queued for this very
-            // thread, which would otherwise wait for itself.
+            // Mark the output as stalled, so that logging the warning below does not block. The warning is
+            // queued for this very thread, which would otherwise wait for itself.
             backlog.is_stalled.store(true, Relaxed);
             tracing::warn!(
                 "dropped {dropped} log lines because the log output was blocked: check the process or file that receives the log"

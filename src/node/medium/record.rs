@@ -20,7 +20,8 @@ pub(super) const RECORD_FILE: &str = "in-memory";
 /// The format version of the `in-memory` file. A file with any other version is refused.
 const FORMAT: u32 = 1;
 
-/// The content of the `in-memory` file, which records a node's earlier in-memory runs. Its JSON format must stay stable.
+/// The content of the `in-memory` file, which records a node's earlier in-memory runs. Its JSON format must
+/// stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) format: u32,
@@ -31,8 +32,8 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Reads the `in-memory` file in `dir`. Returns an empty record if the file does not exist, which means that no node has run
-    /// in memory there.
+    /// Reads the `in-memory` file in `dir`. Returns an empty record if the file does not exist, which means
+    /// that no node has run in memory there.
     pub(super) fn read(dir: &Path) -> Result<Self, DataDirError> {
         let path = dir.join(RECORD_FILE);
         let bytes = match fs::read(&path) {

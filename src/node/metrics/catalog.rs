@@ -1,8 +1,9 @@
-//! The metrics that a node records, each with its type, labels and help text. The copies under etcd's names are listed in
-//! `etcd_names`.
+//! The metrics that a node records, each with its type, labels and help text. The copies under etcd's names
+//! are listed in `etcd_names`.
 //!
-//! Names and labels must stay stable, because dashboards and alerts use them. The unit comes at the end of a name, before any
-//! `_total`. `docs/reference/metrics.md` is generated from these tables by `tests/it/reference.rs`.
+//! Names and labels must stay stable, because dashboards and alerts use them. The unit comes at the end of a
+//! name, before any `_total`. `docs/reference/metrics.md` is generated from these tables by
+//! `tests/it/reference.rs`.
 
 use aspen_raft::consensus::rpc_metrics;
 

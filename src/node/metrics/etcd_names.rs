@@ -1,11 +1,11 @@
 //! Exports copies of Aspen's metrics under etcd's metric names, so that etcd's dashboards and alerts work.
 //!
-//! The copies are made from the rendered Prometheus text, so they add no work to client requests, and always equal their source.
-//! Add an etcd name only if etcd's metric measures the same thing as Aspen's. `docs/reference/metrics.md` says which names are
-//! left out.
+//! The copies are made from the rendered Prometheus text, so they add no work to client requests, and always
+//! equal their source. Add an etcd name only if etcd's metric measures the same thing as Aspen's.
+//! `docs/reference/metrics.md` says which names are left out.
 
-/// Pairs of an etcd metric name and the Aspen series that is copied under that name. The Aspen series may have a selector with
-/// at most one label, such as `{file="log"}`.
+/// Pairs of an etcd metric name and the Aspen series that is copied under that name. The Aspen series may
+/// have a selector with at most one label, such as `{file="log"}`.
 pub const NAMES: &[(&str, &str)] = &[
     ("etcd_server_has_leader", "aspen_raft_has_leader"),
     ("etcd_server_is_leader", "aspen_raft_is_leader"),
@@ -32,7 +32,8 @@ fn copy(page: &str, alias: &str, source: &str) -> Option<String> {
     let (name, label) = split_labels(source);
     let mut family = page.split_once(&format!("# TYPE {name} "))?.1.lines();
     let kind = match family.next()? {
-        // Export a gauge as untyped if its etcd name ends in `_total`, because Prometheus reserves that suffix for counters.
+        // Export a gauge as untyped if its etcd name ends in `_total`, because Prometheus reserves that
+        // suffix for counters.
         "gauge" if alias.ends_with("_total") => "untyped",
         kind => kind,
     };

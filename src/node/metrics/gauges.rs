@@ -1,4 +1,5 @@
-//! Updates the Prometheus gauges for the state of Raft and the store, the last backup, and the results of `aspen doctor`.
+//! Updates the Prometheus gauges for the state of Raft and the store, the last backup, and the results of
+//! `aspen doctor`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +18,13 @@ pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 /// The pause between two runs of the checks of `aspen doctor`, whose results are published as gauges.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
 
-/// The periodic `aspen doctor` checks reuse a member's cached status report if it is at most this old. Other tasks fetch the
-/// same reports, so a recent one need not be fetched again.
+/// The periodic `aspen doctor` checks reuse a member's cached status report if it is at most this old. Other
+/// tasks fetch the same reports, so a recent one need not be fetched again.
 const REPORT_MAX_AGE_MS: u64 = 500;
 
-/// The `aspen doctor` finding codes for which there are Prometheus alerts. Their `aspen_cluster_findings` series are created at
-/// 0 when the node starts. The series for any other code is created when that finding first occurs.
+/// The `aspen doctor` finding codes for which there are Prometheus alerts. Their `aspen_cluster_findings`
+/// series are created at 0 when the node starts. The series for any other code is created when that finding
+/// first occurs.
 const ALERTED_CODES: &[&str] = &[
     "hashes_differ",
     "member_diverged",
@@ -40,11 +42,11 @@ const ALERTED_CODES: &[&str] = &[
 /// The pause between two lookups of the latest backup's time. Each lookup may read the entire audit log.
 const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
 
-/// Periodically sets the gauge that shows when the last backup was stored, until this future is dropped. The time comes from the
-/// replicated audit log, so all members report the same time, even after a restart.
+/// Periodically sets the gauge that shows when the last backup was stored, until this future is dropped. The
+/// time comes from the replicated audit log, so all members report the same time, even after a restart.
 pub(crate) async fn keep_last_backup(audit: AuditLog) {
-    // Create this gauge now, so that it exists from the start. `ChainProgress` sets it later, when a backup chain (a backup and
-    // the changes since) reports its progress.
+    // Create this gauge now, so that it exists from the start. `ChainProgress` sets it later, when a backup
+    // chain (a backup and the changes since) reports its progress.
     metrics::gauge!("aspen_backup_chain_timestamp_seconds").increment(0);
     loop {
         if let Some(last_ms) = audit.last_backup_ms().await {
@@ -54,8 +56,8 @@ pub(crate) async fn keep_last_backup(audit: AuditLog) {
     }
 }
 
-/// Periodically runs the checks of `aspen doctor`, until this future is dropped. Publishes as gauges whether the cluster is
-/// fault tolerant, and the number of findings for each code.
+/// Periodically runs the checks of `aspen doctor`, until this future is dropped. Publishes as gauges whether
+/// the cluster is fault tolerant, and the number of findings for each code.
 pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
     let gauge = metrics::gauge!("aspen_cluster_is_fault_tolerant");
     let mut counts: BTreeMap<String, u32> =
@@ -77,8 +79,8 @@ pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
 pub(crate) fn publish(raft: &RaftHandle, reader: &StateReader, status: &ClusterStatus) {
     super::transient::keep_members(status);
     let raft = observe::metrics(raft);
-    // Raft keeps reporting its last leader until a new one is elected. So ignore that leader if the node's status says that
-    // there is none, or that this node was removed.
+    // Raft keeps reporting its last leader until a new one is elected. So ignore that leader if the node's
+    // status says that there is none, or that this node was removed.
     let leader =
         raft.current_leader.filter(|_| !matches!(status.state, NodeState::NoLeader | NodeState::Removed));
     let gauges = [

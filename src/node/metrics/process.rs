@@ -17,7 +17,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Reads this process's resource usage from `/proc`, which does not block. Returns `None` if `/proc` is not available.
+    /// Reads this process's resource usage from `/proc`, which does not block. Returns `None` if `/proc` is
+    /// not available.
     pub(super) fn read() -> Option<Self> {
         Some(Self {
             resident_bytes: bytes_in(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")?,
@@ -26,8 +27,8 @@ impl Process {
         })
     }
 
-    /// Appends the process metrics to `text` in the Prometheus text format. Except for the uptime, they have the names that
-    /// Prometheus' own client libraries use.
+    /// Appends the process metrics to `text` in the Prometheus text format. Except for the uptime, they have
+    /// the names that Prometheus' own client libraries use.
     pub(super) fn render(&self, text: &mut String, started_at_s: f64, uptime_s: f64) {
         let Self { resident_bytes, cpu_s, open_fds } = self;
         let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -47,13 +48,14 @@ impl Process {
 }
 
 fn cpu_s(stat: &str) -> Option<f64> {
-    /// The clock ticks per second in which `/proc` reports CPU times. The kernel's interface fixes this value, whatever the
-    /// kernel's own tick rate.
+    /// The clock ticks per second in which `/proc` reports CPU times. The kernel's interface fixes this
+    /// value, whatever the kernel's own tick rate.
     const TICKS_PER_SECOND: f64 = 100.0;
-    /// The index of the user CPU time in `/proc/self/stat`, counted from the first field after the process name. The system CPU
-    /// time is the next field.
+    /// The index of the user CPU time in `/proc/self/stat`, counted from the first field after the process
+    /// name. The system CPU time is the next field.
     const USER_TIME_FIELD: usize = 11;
-    // Skip the process name by splitting at the last `)`. The name is in parentheses, and may itself contain spaces and parentheses.
+    // Skip the process name by splitting at the last `)`. The name is in parentheses, and may itself contain
+    // spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut ticks = fields.split_whitespace().skip(USER_TIME_FIELD).map(str::parse::<f64>);
     let (user, system) = (ticks.next()?.ok()?, ticks.next()?.ok()?);

@@ -1,12 +1,13 @@
 //! Forgets the series of peers and clients that are gone.
 //!
-//! The exporter can drop a series only for being idle, and only with one timeout for a whole registry. So series whose
-//! label names a peer or a client have a registry of their own. All other series stay, however rarely they change.
+//! The exporter can drop a series only for being idle, and only with one timeout for a whole registry. So
+//! series whose label names a peer or a client have a registry of their own. All other series stay, however
+//! rarely they change.
 //!
 //! # Invariants
 //!
-//! Code that records a transient series looks it up for each update, because a handle to a dropped series records
-//! nothing. It updates the series every few seconds while the peer or client exists.
+//! Code that records a transient series looks it up for each update, because a handle to a dropped series
+//! records nothing. It updates the series every few seconds while the peer or client exists.
 
 use std::time::Duration;
 

@@ -19,9 +19,9 @@ pub(super) enum JoinsBy {
 /// Returns instructions for the operator on how to replace a node whose Raft log can no longer be trusted.
 pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> String {
     let id = report.node_id.map_or("NAME".to_owned(), |id| id.to_string());
-    // The suggested `mv` command needs a path that ends in the directory's own name, without a trailing slash. If `dir` has no
-    // such name (like `.`) or is a symbolic link, use the working directory: this process has already changed into the data
-    // directory.
+    // The suggested `mv` command needs a path that ends in the directory's own name, without a trailing
+    // slash. If `dir` has no such name (like `.`) or is a symbolic link, use the working directory: this
+    // process has already changed into the data directory.
     let named = dir.file_name().map(|name| dir.with_file_name(name)).filter(|named| !named.is_symlink());
     let dir = quoted(named.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| dir.to_owned()));
     let otherwise = match joins_by {
@@ -47,7 +47,8 @@ pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> Str
     )
 }
 
-/// Returns the instructions that the operator follows after `recover` has made this node the only member of a new cluster.
+/// Returns the instructions that the operator follows after `recover` has made this node the only member of a
+/// new cluster.
 pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: JoinsBy) -> String {
     let Recovered { cluster_id, log_id } = recovered;
     let id = plan.node_id;

@@ -1,8 +1,9 @@
 //! If an offline command runs as root, switches the process to the user who owns the node's data directory.
 //!
-//! This prevents link attacks when root runs `verify`, `repair` or `recover`. An attacker who controls the node can leave
-//! symbolic or hard links in the directory, and swap them at any moment. Root would then read, truncate or change the owner of
-//! their targets. So the process drops its privileges before it touches anything in the directory.
+//! This prevents link attacks when root runs `verify`, `repair` or `recover`. An attacker who controls the
+//! node can leave symbolic or hard links in the directory, and swap them at any moment. Root would then read,
+//! truncate or change the owner of their targets. So the process drops its privileges before it touches
+//! anything in the directory.
 
 use std::fs::File;
 use std::io;
@@ -11,16 +12,17 @@ use std::path::Path;
 
 use crate::data_dir::{DataDirError, find};
 
-/// Makes `path` the working directory. If the process runs as root, it then switches to the user who owns that directory. The
-/// caller must use relative paths afterwards, because that user may have no access to a parent directory such as
-/// `/var/lib/private`.
+/// Makes `path` the working directory. If the process runs as root, it then switches to the user who owns
+/// that directory. The caller must use relative paths afterwards, because that user may have no access to a
+/// parent directory such as `/var/lib/private`.
 ///
-/// Call this before any other thread starts. Only the calling thread, and threads that it starts later, change their user.
+/// Call this before any other thread starts. Only the calling thread, and threads that it starts later,
+/// change their user.
 ///
 /// # Errors
 ///
-/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner. If the process runs as root, it
-/// also fails for a root-owned directory that other users can write to.
+/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner. If the process
+/// runs as root, it also fails for a root-owned directory that other users can write to.
 pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
     let dir = find(path)?;
     let failed = |source: io::Error| DataDirError::of(path, source);

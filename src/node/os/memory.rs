@@ -5,14 +5,14 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// The machine's memory that is still available. Returns `None` in a systemd unit with `ProcSubset=pid`, which cannot read
-/// `/proc/meminfo`.
+/// The machine's memory that is still available. Returns `None` in a systemd unit with `ProcSubset=pid`,
+/// which cannot read `/proc/meminfo`.
 pub(crate) fn available_bytes() -> Option<u64> {
     bytes_in(&read("/proc/meminfo"), "MemAvailable:")
 }
 
-/// Returns the process's memory limit: the lowest of the machine's memory, the cgroup limits, and the rlimits on data and
-/// address space.
+/// Returns the process's memory limit: the lowest of the machine's memory, the cgroup limits, and the rlimits
+/// on data and address space.
 pub(crate) fn limit_bytes() -> u64 {
     let limits = [
         physical_bytes(),
@@ -45,9 +45,9 @@ pub(crate) fn bytes_in(text: &str, label: &str) -> Option<u64> {
     kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// Returns the lowest memory limit among the process's cgroups and their ancestors, in cgroup v2 or v1. `root` is the cgroup
-/// mount point, and `groups` is the text of `/proc/self/cgroup`. `root` itself is checked too, because a container may mount the
-/// process's own group there.
+/// Returns the lowest memory limit among the process's cgroups and their ancestors, in cgroup v2 or v1.
+/// `root` is the cgroup mount point, and `groups` is the text of `/proc/self/cgroup`. `root` itself is
+/// checked too, because a container may mount the process's own group there.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
@@ -65,8 +65,9 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     groups.lines().filter_map(of_line).min()
 }
 
-/// Parses the memory limit from the text of a cgroup file. The text is either a single number, or cgroup v1's `memory.stat`. The
-/// latter has a `hierarchical_memory_limit` line, which also reflects the limits of groups outside a container.
+/// Parses the memory limit from the text of a cgroup file. The text is either a single number, or cgroup v1's
+/// `memory.stat`. The latter has a `hierarchical_memory_limit` line, which also reflects the limits of groups
+/// outside a container.
 fn limit_in(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
 }

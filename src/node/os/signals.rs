@@ -2,10 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - The signals are blocked in every thread, and read from a file descriptor. Unlike handlers, the signal mask and pending
-//!   signals survive `exec`. So a node that re-executes its binary is not killed by a signal, and misses none.
-//! - The node unblocks the signals before it executes a different build. Release 0.1.2 uses handlers, and would never receive
-//!   blocked signals.
+//! - The signals are blocked in every thread, and read from a file descriptor. Unlike handlers, the signal
+//!   mask and pending signals survive `exec`. So a node that re-executes its binary is not killed by a
+//!   signal, and misses none.
+//! - The node unblocks the signals before it executes a different build. Release 0.1.2 uses handlers, and
+//!   would never receive blocked signals.
 
 use std::io;
 use std::sync::Arc;
@@ -22,11 +23,11 @@ use super::systemd;
 /// The cancellation tokens through which the node is asked to stop. Clones share the tokens.
 #[derive(Clone)]
 pub struct Stop {
-    /// Cancelled on any request to stop the node, whether for an immediate stop or for a restart. A restart may be delayed:
-    /// voters take turns to restart, so that a majority keeps serving.
+    /// Cancelled on any request to stop the node, whether for an immediate stop or for a restart. A restart
+    /// may be delayed: voters take turns to restart, so that a majority keeps serving.
     pub asked: CancellationToken,
-    /// Cancelled when the node must begin to shut down immediately, without waiting for other voters to finish restarting.
-    /// Cancelling this token also cancels `asked`.
+    /// Cancelled when the node must begin to shut down immediately, without waiting for other voters to
+    /// finish restarting. Cancelling this token also cancels `asked`.
     pub now: CancellationToken,
 }
 
@@ -37,19 +38,19 @@ impl Default for Stop {
     }
 }
 
-/// A descriptor from which the blocked SIGHUP, SIGINT and SIGTERM are read. They stay pending until [`Signals::follow`] starts
-/// reading.
+/// A descriptor from which the blocked SIGHUP, SIGINT and SIGTERM are read. They stay pending until
+/// [`Signals::follow`] starts reading.
 pub struct Signals(SignalFd);
 
 impl Signals {
-    /// Blocks SIGHUP, so that a request to reload stays pending. SIGINT and SIGTERM are not blocked, so they can still interrupt
-    /// a process that is reading its settings.
+    /// Blocks SIGHUP, so that a request to reload stays pending. SIGINT and SIGTERM are not blocked, so they
+    /// can still interrupt a process that is reading its settings.
     pub fn defer_reload() {
         SigSet::from(Signal::SIGHUP).thread_block().expect("the signal is valid");
     }
 
-    /// Blocks SIGHUP, SIGINT and SIGTERM, and opens the descriptor from which they are read. The process must still have only
-    /// one thread.
+    /// Blocks SIGHUP, SIGINT and SIGTERM, and opens the descriptor from which they are read. The process must
+    /// still have only one thread.
     ///
     /// # Errors
     /// If the descriptor cannot be opened.
@@ -59,8 +60,9 @@ impl Signals {
         Ok(Self(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
     }
 
-    /// Unblocks SIGHUP, SIGINT and SIGTERM in this thread, before another binary is executed. A pending SIGINT or SIGTERM then
-    /// ends the process. A pending SIGHUP is dropped, because the next binary reads the settings anyway.
+    /// Unblocks SIGHUP, SIGINT and SIGTERM in this thread, before another binary is executed. A pending
+    /// SIGINT or SIGTERM then ends the process. A pending SIGHUP is dropped, because the next binary reads
+    /// the settings anyway.
     pub fn unblock() {
         if let Ok(reload) = SignalFd::with_flags(&Signal::SIGHUP.into(), SfdFlags::SFD_NONBLOCK) {
             reload.read_signal().ok();
@@ -71,7 +73,8 @@ impl Signals {
     /// Spawns a task that handles signals for as long as the current runtime lives:
     /// - SIGHUP notifies `reload`.
     /// - Under systemd, a first SIGINT requests a restart, and cancels only `stop.asked`.
-    /// - Otherwise SIGINT or SIGTERM cancels `stop.now`. If that is already cancelled, the process exits immediately.
+    /// - Otherwise SIGINT or SIGTERM cancels `stop.now`. If that is already cancelled, the process exits
+    ///   immediately.
     ///
     /// # Errors
     ///
@@ -92,7 +95,8 @@ fn handled() -> SigSet {
     Signal::SIGHUP | Signal::SIGINT | Signal::SIGTERM
 }
 
-/// Reads the next signal from the descriptor. Each signal arrives as a record whose first field is its number.
+/// Reads the next signal from the descriptor. Each signal arrives as a record whose first field is its
+/// number.
 async fn next(signals: &mut pipe::Receiver) -> io::Result<Signal> {
     let mut record = [0; size_of::<siginfo>()];
     signals.read_exact(&mut record).await?;

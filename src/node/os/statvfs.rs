@@ -7,8 +7,8 @@ use aspen_store::files::disk::Capacity;
 use aspen_store::state::disk_space::Probe;
 use rustix::fs::StatVfs;
 
-/// A disk with fewer free inodes than this counts as full, so that the writes in flight and a restart can still create
-/// their files. On a tiny file system, the reserve is an eighth of its inodes instead.
+/// A disk with fewer free inodes than this counts as full, so that the writes in flight and a restart can
+/// still create their files. On a tiny file system, the reserve is an eighth of its inodes instead.
 const INODES_RESERVE_COUNT: u64 = 64;
 
 // The magic numbers of file systems, from statfs(2).
@@ -23,7 +23,8 @@ pub(crate) fn probe(dir: &Path) -> Probe {
     Box::new(move || capacity(&dir))
 }
 
-/// The type of a directory's file system, such as tmpfs, if that file system keeps its files only in memory. Otherwise `None`.
+/// The type of a directory's file system, such as tmpfs, if that file system keeps its files only in memory.
+/// Otherwise `None`.
 pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
     match magic_number(dir)? {
         TMPFS => Some("tmpfs"),
@@ -35,8 +36,8 @@ pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
 fn capacity(dir: &Path) -> io::Result<Capacity> {
     let found = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    // Count only the blocks that are available to unprivileged users, even if the node runs as root. Root cannot use its
-    // reserved blocks in a user namespace or on NFS.
+    // Count only the blocks that are available to unprivileged users, even if the node runs as root. Root
+    // cannot use its reserved blocks in a user namespace or on NFS.
     let free_bytes = if are_inodes_short(dir, &found) { 0 } else { bytes(found.f_bavail) };
     Ok(Capacity { total_bytes: bytes(found.f_blocks), free_bytes })
 }
@@ -47,7 +48,8 @@ pub(crate) fn lacks_inodes(dir: &Path) -> bool {
 }
 
 fn are_inodes_short(dir: &Path, found: &StatVfs) -> bool {
-    // A FUSE server that has no count of free inodes leaves that field at 0, even if it reports its number of files.
+    // A FUSE server that has no count of free inodes leaves that field at 0, even if it reports its number of
+    // files.
     let is_unreported = || found.f_favail == 0 && magic_number(dir) == Some(FUSE);
     // A file system without a limit, such as btrfs, reports a total of 0, and so has no reserve.
     found.f_favail < INODES_RESERVE_COUNT.min(found.f_files / 8) && !is_unreported()

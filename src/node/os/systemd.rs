@@ -1,11 +1,14 @@
-//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the calls do nothing.
+//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the
+//! calls do nothing.
 //!
-//! Once a node on the Raft backend has started, it sends watchdog keep-alives only while Raft's core task answers a test
-//! request. If that task hangs or the process is suspended, systemd restarts the node after the unit's `WatchdogSec`.
+//! Once a node on the Raft backend has started, it sends watchdog keep-alives only while Raft's core task
+//! answers a test request. If that task hangs or the process is suspended, systemd restarts the node after
+//! the unit's `WatchdogSec`.
 //!
 //! # Invariants
 //!
-//! The test request times out after half of `WatchdogSec`, so that one slow answer does not get the node killed.
+//! The test request times out after half of `WatchdogSec`, so that one slow answer does not get the node
+//! killed.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -27,8 +30,9 @@ use crate::logging::LogControl;
 /// Pause between two status reports to systemd.
 const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
 
-/// The file in the runtime directory that holds the result of the last reload. The unit's `ExecReload` empties it, sends SIGHUP,
-/// and waits until the node writes a result. The file's name and the results (`applied` and `refused`) must stay stable.
+/// The file in the runtime directory that holds the result of the last reload. The unit's `ExecReload`
+/// empties it, sends SIGHUP, and waits until the node writes a result. The file's name and the results
+/// (`applied` and `refused`) must stay stable.
 const RELOAD_RESULT_FILE: &str = "reload";
 
 /// The status line that was last sent to systemd, which `systemctl status` shows for this process.
@@ -39,7 +43,8 @@ pub(crate) fn is_supervising() -> bool {
     env::var_os(NOTIFY_SOCKET).is_some()
 }
 
-/// Returns the systemd unit's first `RuntimeDirectory`, or `None` if it has none or systemd does not supervise the process.
+/// Returns the systemd unit's first `RuntimeDirectory`, or `None` if it has none or systemd does not
+/// supervise the process.
 pub(crate) fn runtime_directory() -> Option<PathBuf> {
     env::split_paths(&env::var_os("RUNTIME_DIRECTORY").filter(|_| is_supervising())?).next()
 }
@@ -51,20 +56,21 @@ pub(crate) fn last_status() -> Option<String> {
 
 /// Shows `progress` in `systemctl status` during a slow startup, and extends the unit's start timeout.
 pub(crate) fn still_starting(progress: &str) {
-    /// The extension of systemd's start timeout: half an hour. It is this long because verifying a large file reports no
-    /// progress until it ends.
+    /// The extension of systemd's start timeout: half an hour. It is this long because verifying a large file
+    /// reports no progress until it ends.
     const EXTENSION_US: u32 = 30 * 60 * 1_000_000;
     notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US), NotifyState::Status(progress)]);
 }
 
-/// Tells systemd that the node is ready, meaning that its ports are open and its tasks run. Also sends its status line.
+/// Tells systemd that the node is ready, meaning that its ports are open and its tasks run. Also sends its
+/// status line.
 pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
 
-/// Keeps telling systemd that the node is ready and alive, although the node is still waiting for its cluster to form. Runs
-/// until the future is dropped. Without this, `systemctl start` on the first machine would block until the last machine is
-/// installed.
+/// Keeps telling systemd that the node is ready and alive, although the node is still waiting for its cluster
+/// to form. Runs until the future is dropped. Without this, `systemctl start` on the first machine would
+/// block until the last machine is installed.
 pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
         let status_line = status.message();
@@ -86,19 +92,20 @@ pub fn reloading() {
     }
 }
 
-/// Records that the settings were applied, in the file that the unit's `ExecReload` waits on, so that `systemctl reload` succeeds.
+/// Records that the settings were applied, in the file that the unit's `ExecReload` waits on, so that
+/// `systemctl reload` succeeds.
 pub(crate) fn settings_applied() {
     write_reload_result("applied\n");
 }
 
-/// Records that the new settings were refused, so that `systemctl reload` fails. No systemd notification can cause that, so the
-/// result goes to a file that the unit's `ExecReload` waits on.
+/// Records that the new settings were refused, so that `systemctl reload` fails. No systemd notification can
+/// cause that, so the result goes to a file that the unit's `ExecReload` waits on.
 pub(crate) fn settings_refused() {
     write_reload_result("refused\n");
 }
 
-/// Writes the result of a reload to the file that the unit's `ExecReload` waits on. The file is in the runtime directory, which
-/// is in memory, so this does not block.
+/// Writes the result of a reload to the file that the unit's `ExecReload` waits on. The file is in the
+/// runtime directory, which is in memory, so this does not block.
 fn write_reload_result(result: &str) {
     if let Some(path) = runtime_directory().map(|dir| dir.join(RELOAD_RESULT_FILE))
         && let Err(error) = fs::write(&path, result)
@@ -121,8 +128,8 @@ pub fn stopping() {
 /// Sends the node's status and the watchdog's keep-alives to systemd.
 #[derive(Clone)]
 pub(crate) struct Systemd {
-    /// The node's Raft, which must answer a test request before each watchdog keep-alive is sent. It is `None` on the Hiqlite
-    /// backend, which runs its own Raft. Keep-alives are then sent without a check.
+    /// The node's Raft, which must answer a test request before each watchdog keep-alive is sent. It is
+    /// `None` on the Hiqlite backend, which runs its own Raft. Keep-alives are then sent without a check.
     raft: Option<RaftHandle>,
     cluster: Arc<dyn ClusterController>,
     logs: LogControl,
@@ -139,8 +146,8 @@ impl Systemd {
         is_supervising().then(|| Self { raft, cluster, logs, watchdog: sd_notify::watchdog_enabled() })
     }
 
-    /// Sends status changes and watchdog keep-alives to systemd until this future is dropped. Also keeps the node ID and term in
-    /// the journal's log lines up to date.
+    /// Sends status changes and watchdog keep-alives to systemd until this future is dropped. Also keeps the
+    /// node ID and term in the journal's log lines up to date.
     pub(crate) async fn keep_notifying(self) {
         let status_interval = Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS);
         // Send at least three keep-alives in each watchdog period, so that one may be late and one lost.
@@ -185,8 +192,8 @@ impl Systemd {
     }
 }
 
-/// Builds the status line for `systemctl status`: the node's status text, plus its revision and how many committed entries it
-/// has yet to apply.
+/// Builds the status line for `systemctl status`: the node's status text, plus its revision and how many
+/// committed entries it has yet to apply.
 fn status_line(status: &ClusterStatus) -> String {
     let behind = status.committed_index.unwrap_or(0).saturating_sub(status.applied_index.unwrap_or(0));
     let (detail, state) =

@@ -6,12 +6,12 @@ use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// The most findings that a node reports about configured users that it skipped for lack of a password. The number is limited
-/// because the node includes these findings in every status report.
+/// The most findings that a node reports about configured users that it skipped for lack of a password. The
+/// number is limited because the node includes these findings in every status report.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
-/// Builds the `aspen doctor` finding that this node refused its last settings reload. The reason is only logged and not included
-/// here, because it may quote a setting, and every client can read findings.
+/// Builds the `aspen doctor` finding that this node refused its last settings reload. The reason is only
+/// logged and not included here, because it may quote a setting, and every client can read findings.
 pub(super) fn refused(node: &str) -> Finding {
     let message = format!(
         "node {node} has refused its last reload. It runs with its earlier settings, and may not start again with the new ones"
@@ -41,7 +41,8 @@ pub(super) fn skipped_users(node: &str, declared: &Declared) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Says how to supply a missing password. A `password_file` without a directory usually names a systemd credential.
+/// Says how to supply a missing password. A `password_file` without a directory usually names a systemd
+/// credential.
 fn password_advice(path: &Path) -> String {
     let name = path.display();
     let steps = if path.parent() == Some(Path::new("")) {

@@ -23,10 +23,11 @@ pub struct Banner {
     pub name: Option<String>,
     /// The address on which the node's HTTP API listens.
     pub http_addr: SocketAddr,
-    /// The flags that the `aspen` command needs to connect to the HTTP API over TLS. It is `None` without TLS.
+    /// The flags that the `aspen` command needs to connect to the HTTP API over TLS. It is `None` without
+    /// TLS.
     pub tls_flags: Option<String>,
-    /// The node's settings file, if the `aspen` command can connect over TLS with that file alone. The suggested commands then
-    /// name this file instead of using `tls_flags`.
+    /// The node's settings file, if the `aspen` command can connect over TLS with that file alone. The
+    /// suggested commands then name this file instead of using `tls_flags`.
     pub tls_settings: Option<PathBuf>,
     /// The file with the cluster secret, if the node has `auto_tls`.
     pub auto_tls_secret: Option<PathBuf>,
@@ -40,16 +41,16 @@ pub struct Banner {
     pub status: ClusterStatus,
     /// Whether the node keeps its data only in memory.
     pub in_memory: bool,
-    /// If true, the banner does not suggest `aspen init` or `aspen member add-learner`, because the node finds its cluster by
-    /// itself or cannot bootstrap one.
+    /// If true, the banner does not suggest `aspen init` or `aspen member add-learner`, because the node
+    /// finds its cluster by itself or cannot bootstrap one.
     pub makes_no_cluster: bool,
-    /// On the Hiqlite backend, the banner text that says whether the node is embedded or only a client, with the addresses.
-    /// Otherwise `None`.
+    /// On the Hiqlite backend, the banner text that says whether the node is embedded or only a client, with
+    /// the addresses. Otherwise `None`.
     pub hiqlite: Option<String>,
 }
 
-/// The address at which a client on this machine reaches a listener that is bound to `addr`. For a wildcard address, this is
-/// `127.0.0.1`, which a listener on `[::]` serves too.
+/// The address at which a client on this machine reaches a listener that is bound to `addr`. For a wildcard
+/// address, this is `127.0.0.1`, which a listener on `[::]` serves too.
 pub(crate) fn reachable(addr: SocketAddr) -> SocketAddr {
     if addr.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, addr.port()).into() } else { addr }
 }
@@ -71,8 +72,8 @@ impl fmt::Display for Banner {
                 (..) => writeln!(f, "  iroh (UDP)  {}", addresses.join(", "))?,
             }
         }
-        // If the API listens on a wildcard address, show another host in the URL, because browsers and certificates do not
-        // accept a wildcard.
+        // If the API listens on a wildcard address, show another host in the URL, because browsers and
+        // certificates do not accept a wildcard.
         let url = match (http_addr.ip().is_unspecified(), tls_flags.is_some()) {
             (false, _) => url,
             (true, false) => format!("http://{}", reachable(*http_addr)),
@@ -96,24 +97,25 @@ impl fmt::Display for Banner {
 }
 
 impl Banner {
-    /// Returns the login flags for the `aspen` commands that the banner suggests. They log in as root, or with a placeholder
-    /// name if the settings give root no password file. Returns `None` if authentication is off, or if the node has a token,
-    /// which needs no login.
+    /// Returns the login flags for the `aspen` commands that the banner suggests. They log in as root, or
+    /// with a placeholder name if the settings give root no password file. Returns `None` if authentication
+    /// is off, or if the node has a token, which needs no login.
     pub(crate) fn login_flags(config: &Config) -> Option<String> {
         if !config.auth_enabled || config.has_token() {
             return None;
         }
         Some(match config.users.get(ROOT).and_then(|root| config.password_path(root)) {
-            // Do not suggest a password file that the `aspen` command could not read. For example, a systemd credential is
-            // available only to the node's own unit.
+            // Do not suggest a password file that the `aspen` command could not read. For example, a systemd
+            // credential is available only to the node's own unit.
             Some(file) if secret_file::read(&file, None).is_err() => " --user root".to_owned(),
             Some(file) => format!(" --user root --password-file {}", quoted_absolute(&file)),
             None => " --user NAME".to_owned(),
         })
     }
 
-    /// The TLS flags for the `aspen` commands that the banner suggests, or `None` without TLS. With `tls_cert`,
-    /// `--ca-cert` names the node's own certificate, because the node does not know the file of its CA.
+    /// The TLS flags for the `aspen` commands that the banner suggests, or `None` without TLS. With
+    /// `tls_cert`, `--ca-cert` names the node's own certificate, because the node does not know the file of
+    /// its CA.
     pub(crate) fn tls_flags(config: &Config) -> Option<String> {
         let client = if config.client_ca.is_some() { " --cert FILE --cert-key FILE" } else { "" };
         if config.auto_tls {
@@ -123,8 +125,8 @@ impl Banner {
         Some(format!(" --ca-cert {}{client}", quoted_absolute(config.tls_cert.as_ref()?)))
     }
 
-    /// Returns the path of the node's settings file, if the node uses TLS and that file has all that the `aspen` command needs
-    /// to connect to the node.
+    /// Returns the path of the node's settings file, if the node uses TLS and that file has all that the
+    /// `aspen` command needs to connect to the node.
     pub(crate) fn tls_settings(settings: &Loaded) -> Option<PathBuf> {
         let Config { auto_tls, cluster_secret_file, tls_cert, client_ca, unix_socket, .. } = &settings.config;
         let origin = settings.origin(if *auto_tls { "auto_tls" } else { "tls_cert" });

@@ -1,5 +1,5 @@
-//! Checks the files outside of the data directory that a node needs to start, without changing them. `--check-config` and
-//! reloads use this check.
+//! Checks the files outside of the data directory that a node needs to start, without changing them.
+//! `--check-config` and reloads use this check.
 
 use aspen_access::Configured;
 use aspen_access::unix_socket::SocketFile;
@@ -9,8 +9,8 @@ use crate::config::{Config, ControlBackend};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// Checks the files that the settings name, such as the TLS files and the secret key. Returns the tokens, clients and users that
-/// the settings allow to access the node. This function blocks.
+/// Checks the files that the settings name, such as the TLS files and the secret key. Returns the tokens,
+/// clients and users that the settings allow to access the node. This function blocks.
 pub(crate) fn check_files(config: &Config) -> Result<Configured, NodeError> {
     let access = configured_access(config)?;
     load_tls(config)?;

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::os::systemd;
 
-/// Migrates the data directory if it has an earlier release's format. Progress is shown in the log and in `systemctl status`.
-/// Cancelling `asked_to_stop` interrupts the migration.
+/// Migrates the data directory if it has an earlier release's format. Progress is shown in the log and in
+/// `systemctl status`. Cancelling `asked_to_stop` interrupts the migration.
 pub(crate) async fn run(dir: &Path, asked_to_stop: &CancellationToken) -> Result<(), MigrationError> {
     let dir = dir.to_owned();
     let asked_to_stop = asked_to_stop.clone();

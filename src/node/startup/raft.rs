@@ -58,8 +58,8 @@ pub(crate) struct StartedRaft {
 pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeError> {
     let Resources { config, medium, memory, data_dir, metadata, endpoint, .. } = resources;
     let timings = timings(config);
-    // Turn off openraft's own snapshot trigger, which would not wait for a member that is catching up. The module
-    // `snapshot_policy` requests all snapshots instead.
+    // Turn off openraft's own snapshot trigger, which would not wait for a member that is catching up. The
+    // module `snapshot_policy` requests all snapshots instead.
     let entries_max_count = u64::MAX;
     let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
     let watermarks = Arc::new(Watermarks::default());
@@ -83,8 +83,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });
     }
     state.ensure_supported().map_err(NodeError::NotSupported)?;
-    // Measure the free space only after opening the state, which removes leftover files. Otherwise those files could make the
-    // disk count as full.
+    // Measure the free space only after opening the state, which removes leftover files. Otherwise those
+    // files could make the disk count as full.
     let reserve = config.storage_options.disk_reserve_bytes;
     let space = Space::watch(medium.probe(data_dir.path()), reserve, watermarks.clone());
     let unknown = StorageError::io("determine the free space in", data_dir.path());
@@ -112,13 +112,14 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     Ok(StartedRaft { raft, consensus, read_quorum, reader, inbox, disk, scrubber, dialer, timings })
 }
 
-/// Makes sure that the stored Raft vote is not older than the node's last log entry. An older vote is replaced by a vote for
-/// that entry's term and leader.
+/// Makes sure that the stored Raft vote is not older than the node's last log entry. An older vote is
+/// replaced by a vote for that entry's term and leader.
 ///
-/// The vote can be older if the log on disk is an older copy than the state. The node would then campaign for a term that it has
-/// led before, and openraft panics if it wins.
+/// The vote can be older if the log on disk is an older copy than the state. The node would then campaign for
+/// a term that it has led before, and openraft panics if it wins.
 ///
-/// The new vote is not marked as committed, so other members can still detect that this node's log has lost its committed vote.
+/// The new vote is not marked as committed, so other members can still detect that this node's log has lost
+/// its committed vote.
 async fn raise_outdated_vote(log: &mut DiskLog, found: DurablePosition) -> io::Result<()> {
     let least = found.log.map(|last| Vote::new(last.leader_id.term, last.leader_id.node_id));
     match least {

@@ -35,7 +35,8 @@ use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
 
-/// The resources that a node acquires before Raft or any task starts, such as its data directory and its network endpoint for peers.
+/// The resources that a node acquires before Raft or any task starts, such as its data directory and its
+/// network endpoint for peers.
 pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) data_dir: DataDir,
@@ -43,10 +44,11 @@ pub(crate) struct Resources {
     pub(crate) memory: MemorySizes,
     pub(crate) metadata: Metadata,
     pub(crate) endpoint: Arc<NodeEndpoint>,
-    /// The initial members, if the node bootstraps its cluster together with other nodes. They come from `peers`, or were found
-    /// by host name.
+    /// The initial members, if the node bootstraps its cluster together with other nodes. They come from
+    /// `peers`, or were found by host name.
     pub(crate) founders: Option<Founders>,
-    /// Publishes the current membership settings, such as `peers` and `initial_cluster`. A reload replaces them.
+    /// Publishes the current membership settings, such as `peers` and `initial_cluster`. A reload replaces
+    /// them.
     pub(crate) members: watch::Sender<MemberSettings>,
     /// A description of the corruption that was repaired during this startup, if any.
     pub(crate) repaired: Option<String>,
@@ -67,11 +69,11 @@ pub(crate) struct Listeners {
 }
 
 impl Resources {
-    /// Locks the data directory, loads the node's secret key and metadata, and opens the ports. `failure` is the error that
-    /// ended the previous run, if any.
+    /// Locks the data directory, loads the node's secret key and metadata, and opens the ports. `failure` is
+    /// the error that ended the previous run, if any.
     ///
-    /// Some steps may wait for the cluster. If `interrupted` completes during such a wait, this function fails with the error
-    /// from `interrupted`.
+    /// Some steps may wait for the cluster. If `interrupted` completes during such a wait, this function
+    /// fails with the error from `interrupted`.
     pub(crate) async fn prepare(
         mut config: Config,
         failure: Option<String>,
@@ -84,8 +86,8 @@ impl Resources {
             let backend = "hiqlite";
             return Err(NodeError::OtherBackend { dir, holds: HIQLITE_DIR, backend });
         }
-        // Migrate or repair the data directory only if the node stores its data on disk. An in-memory node must not change the
-        // data stored there.
+        // Migrate or repair the data directory only if the node stores its data on disk. An in-memory node
+        // must not change the data stored there.
         let medium = Medium::new(config.storage);
         let is_on_disk = matches!(medium, Medium::DataDir);
         if is_on_disk && failure.is_none() && !stored_admission::is_stored(&RealDisk, data_dir.path()) {
@@ -106,22 +108,22 @@ impl Resources {
             repaired = unless(&mut interrupted, starting.heal(failure)).await?;
         }
         let ticket = match ticket {
-            // Ignore an unreadable join ticket if the node has already joined. The ticket is a secret, so the operator may have
-            // deleted its file since.
+            // Ignore an unreadable join ticket if the node has already joined. The ticket is a secret, so the
+            // operator may have deleted its file since.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {
                 tracing::info!("the node has already joined, so it starts without its join ticket: {error}");
                 None
             }
             read => read?,
         };
-        // Take the node's ID from `peers` only as a last resort. An ID that is stored, or that the cluster assigns, takes
-        // precedence: the node may have joined again under a new ID since `peers` was written.
+        // Take the node's ID from `peers` only as a last resort. An ID that is stored, or that the cluster
+        // assigns, takes precedence: the node may have joined again under a new ID since `peers` was written.
         if config.node_id.is_none() && ticket.is_none() && !medium.holds(&data_dir.path().join(METADATA_FILE))
         {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
-        // Load the token, password and TLS files now, so that a mistake shows before the node waits for its cluster or uses up
-        // its join ticket.
+        // Load the token, password and TLS files now, so that a mistake shows before the node waits for its
+        // cluster or uses up its join ticket.
         let access = AccessList::new(configured_access(&config)?);
         let mut tls = load_tls(&config)?;
         medium.claim(&config, data_dir.path(), ticket.is_some())?;
@@ -163,8 +165,8 @@ impl Resources {
     }
 }
 
-/// Whether a cluster has assigned a node ID to this data directory. It is not enough that the metadata file exists, because a
-/// node whose join was refused has that file too.
+/// Whether a cluster has assigned a node ID to this data directory. It is not enough that the metadata file
+/// exists, because a node whose join was refused has that file too.
 fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Result<bool, NodeError> {
     if !medium.holds(&data_dir.path().join(METADATA_FILE)) {
         return Ok(false);
@@ -175,8 +177,8 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
 
 pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
     let path = dir.join(METADATA_FILE);
-    // Fail if the log or the state exists without the metadata file. A node creates its metadata first, so that file must have
-    // been lost. New metadata would give the existing log a different node identity.
+    // Fail if the log or the state exists without the metadata file. A node creates its metadata first, so
+    // that file must have been lost. New metadata would give the existing log a different node identity.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
     let left = others.find(|name| medium.holds(&dir.join(name)));
     if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
@@ -185,8 +187,8 @@ pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(),
     Ok(())
 }
 
-/// Reads the token and password files that the settings name. Returns the tokens, clients and users that may access the node.
-/// This function blocks.
+/// Reads the token and password files that the settings name. Returns the tokens, clients and users that may
+/// access the node. This function blocks.
 pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
     let lines: Vec<String> = match config.read_http_token()? {
         Some(file) => file.expose().lines().map(str::to_owned).collect(),
@@ -204,8 +206,8 @@ pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError
     })
 }
 
-/// Loads the TLS certificate, key and client CA that the settings name. Returns `None` if they name no certificate,
-/// but checks the client CA even then, for `auto_tls`. This function blocks.
+/// Loads the TLS certificate, key and client CA that the settings name. Returns `None` if they name no
+/// certificate, but checks the client CA even then, for `auto_tls`. This function blocks.
 pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
     let (Some(certificate), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
         config.client_ca.as_deref().map(CaFile::read).transpose()?;
@@ -240,8 +242,8 @@ fn metadata(
     Ok(metadata)
 }
 
-/// Opens all listening sockets for clients. Also returns the address to which the `http_addr` listener was actually bound, which
-/// matters if the configured port is 0.
+/// Opens all listening sockets for clients. Also returns the address to which the `http_addr` listener was
+/// actually bound, which matters if the configured port is 0.
 pub(crate) async fn listen_for_clients(
     config: &Config,
 ) -> Result<(Vec<ClientListener>, SocketAddr), NodeError> {
@@ -269,8 +271,9 @@ pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>,
     config.metrics_addr.map(listen).transpose()
 }
 
-/// Runs `step` and returns its result, unless `interrupted` completes first with an error. It is used for startup steps that may
-/// wait for the cluster. `step` is boxed because its future is large: it holds an entire network endpoint.
+/// Runs `step` and returns its result, unless `interrupted` completes first with an error. It is used for
+/// startup steps that may wait for the cluster. `step` is boxed because its future is large: it holds an
+/// entire network endpoint.
 async fn unless<T>(
     interrupted: &mut LocalBoxFuture<'_, NodeError>,
     step: impl Future<Output = Result<T, NodeError>>,

@@ -28,8 +28,8 @@ pub(crate) struct StartedServices {
     pub cluster: Arc<RaftCluster>,
     pub actors: ActorCluster,
     pub agents: Arc<Agents>,
-    /// A status message that says what the node is waiting for in order to form or join a cluster. It is `None` if the node may
-    /// bootstrap a cluster on its own.
+    /// A status message that says what the node is waiting for in order to form or join a cluster. It is
+    /// `None` if the node may bootstrap a cluster on its own.
     pub progress: Option<BootstrapStatus>,
 }
 

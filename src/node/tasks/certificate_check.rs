@@ -1,4 +1,5 @@
-//! Finds out whether clients would refuse the certificate in `tls_cert`, for example because it is another machine's.
+//! Finds out whether clients would refuse the certificate in `tls_cert`, for example because it is another
+//! machine's.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -40,7 +41,8 @@ impl CertificateCheck {
             .then(|| (severity, format!("does not name the advertised host {}", missing.join(" or "))))
     }
 
-    /// Checks a node that advertises no URL. Its clients may use a name that it does not know, so this only warns.
+    /// Checks a node that advertises no URL. Its clients may use a name that it does not know, so this only
+    /// warns.
     fn missing_addresses(&self) -> Option<(Severity, String)> {
         let status = self.cluster.status();
         let own = status.members.into_iter().find(|member| member.node_id == status.node_id)?;

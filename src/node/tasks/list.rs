@@ -53,7 +53,8 @@ pub(crate) struct Member<'a> {
     pub systemd: Option<Systemd>,
 }
 
-/// Starts the background tasks of a Raft member: those for storage, membership, addresses, the process and users.
+/// Starts the background tasks of a Raft member: those for storage, membership, addresses, the process and
+/// users.
 pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
     storage(tasks, member);
     membership(tasks, member);

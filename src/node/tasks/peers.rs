@@ -1,5 +1,5 @@
-//! Background tasks that keep this node's list of peers up to date when the membership changes. They also store that list and
-//! this node's ticket in the data directory.
+//! Background tasks that keep this node's list of peers up to date when the membership changes. They also
+//! store that list and this node's ticket in the data directory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,16 +14,17 @@ use crate::data_dir;
 use crate::data_dir::DataDirError;
 use crate::startup::raft::StartedRaft;
 
-/// The pause before retrying to write the endpoint file, which holds this node's ticket, if the disk was full.
+/// The pause before retrying to write the endpoint file, which holds this node's ticket, if the disk was
+/// full.
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
-/// Watches the Raft membership in an endless loop. On each change, allows the current members to connect, and disconnects nodes
-/// that are no longer members.
+/// Watches the Raft membership in an endless loop. On each change, allows the current members to connect, and
+/// disconnects nodes that are no longer members.
 pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow::Error> {
     let StartedRaft { raft, consensus, dialer, .. } = &started;
     let mut last = None;
-    // The log index of the latest membership, while this task waits for the state machine to apply it. Once it is applied, the
-    // dialer disconnects the members that were removed.
+    // The log index of the latest membership, while this task waits for the state machine to apply it. Once
+    // it is applied, the dialer disconnects the members that were removed.
     let mut awaited = None;
     loop {
         let changed = consensus.await_roles(raft, |roles| {
@@ -43,7 +44,8 @@ pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow
     }
 }
 
-/// Saves the known peers and past members to the node's metadata whenever they change, so that the next start knows them.
+/// Saves the known peers and past members to the node's metadata whenever they change, so that the next start
+/// knows them.
 pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(), anyhow::Error> {
     let mut changes = dialer.book().changes();
     let mut saved = (metadata.peers(), metadata.once_members());
@@ -59,7 +61,8 @@ pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(),
     }
 }
 
-/// Keeps the endpoint file in the data directory up to date. The file holds this node's ticket, which tells others how to reach it.
+/// Keeps the endpoint file in the data directory up to date. The file holds this node's ticket, which tells
+/// others how to reach it.
 pub(super) async fn write_endpoint_file(dialer: Dialer, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut moves = dialer.endpoint.own_moves();
     loop {

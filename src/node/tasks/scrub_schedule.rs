@@ -8,24 +8,26 @@ use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::limits::SCRUB_STEP_MAX_BYTES;
 use futures::future::pending;
 
-/// The delay from the node's start to its first scrub, unless the scrub interval is shorter. The delay lets the node catch up
-/// with the leader first. The first scrub checks the data that was not checked when the store was opened.
+/// The delay from the node's start to its first scrub, unless the scrub interval is shorter. The delay lets
+/// the node catch up with the leader first. The first scrub checks the data that was not checked when the
+/// store was opened.
 const SCRUB_FIRST_AFTER_S: u64 = 60;
 
-/// The read rate limit of a scrub. It is a tenth of the read speed of the slowest disk in use, and costs a few percent of one
-/// core. Scrubbing 1 GiB takes about four minutes.
+/// The read rate limit of a scrub. It is a tenth of the read speed of the slowest disk in use, and costs a
+/// few percent of one core. Scrubbing 1 GiB takes about four minutes.
 const SCRUB_MAX_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 
-/// The read rate limit of the first scrub after a start. It is higher than for later scrubs, because startup does not check a
-/// large state for corruption, so the first scrub should end soon. Scrubbing 1 GiB takes half a minute.
+/// The read rate limit of the first scrub after a start. It is higher than for later scrubs, because startup
+/// does not check a large state for corruption, so the first scrub should end soon. Scrubbing 1 GiB takes
+/// half a minute.
 const SCRUB_FIRST_MAX_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 
 const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND);
 const _: () = assert!(SCRUB_MAX_BYTES_PER_SECOND <= SCRUB_FIRST_MAX_BYTES_PER_SECOND);
 
-/// Scrubs repeatedly until this future is dropped: reads the log and the state to find corruption, and then compares the state
-/// with the other members'. The first scrub starts after at most `SCRUB_FIRST_AFTER_S`, and later ones after a pause of
-/// `interval`.
+/// Scrubs repeatedly until this future is dropped: reads the log and the state to find corruption, and then
+/// compares the state with the other members'. The first scrub starts after at most `SCRUB_FIRST_AFTER_S`,
+/// and later ones after a pause of `interval`.
 pub(super) async fn scrub(
     scrubber: Scrubber,
     comparison: Comparison,
@@ -52,7 +54,8 @@ pub(super) async fn scrub(
                     tokio::time::sleep(Duration::from_micros(bytes * 1_000_000 / bytes_per_second)).await;
                 }
                 Ok(None) => break,
-                // The scrub has failed. Just wait: the task named `storage` reports the failure, and makes the node exit.
+                // The scrub has failed. Just wait: the task named `storage` reports the failure, and makes
+                // the node exit.
                 Err(_) => pending().await,
             }
         }

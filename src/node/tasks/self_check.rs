@@ -1,5 +1,5 @@
-//! Periodically checks for problems that are local to this machine, such as expiring certificates or a full disk. A problem is
-//! logged when it appears, and not at every check.
+//! Periodically checks for problems that are local to this machine, such as expiring certificates or a full
+//! disk. A problem is logged when it appears, and not at every check.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -23,10 +23,12 @@ use crate::os::statvfs;
 /// The pause between two checks for problems of this machine. Each check only lists a few small directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The most expiring certificates that a node reports as findings, so that those of many clients do not bury the other findings.
+/// The most expiring certificates that a node reports as findings, so that those of many clients do not bury
+/// the other findings.
 const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 
-/// The periodic check for local problems, such as expiring certificates or a full disk. Its fields are what it inspects.
+/// The periodic check for local problems, such as expiring certificates or a full disk. Its fields are what
+/// it inspects.
 #[derive(Clone)]
 pub(super) struct SelfCheck {
     pub node_id: NodeId,
@@ -39,8 +41,8 @@ pub(super) struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// Repeats the checks every `CHECK_INTERVAL` until this future is dropped. It publishes the problems as `aspen doctor`
-    /// findings, and logs the new ones.
+    /// Repeats the checks every `CHECK_INTERVAL` until this future is dropped. It publishes the problems as
+    /// `aspen doctor` findings, and logs the new ones.
     pub async fn run(self) -> Result<(), anyhow::Error> {
         loop {
             let check = self.clone();
@@ -78,8 +80,8 @@ impl SelfCheck {
     }
 }
 
-/// Returns one finding for each expiring certificate, up to `CERTIFICATE_FINDINGS_MAX_COUNT`. If there are more certificates,
-/// the last finding says so.
+/// Returns one finding for each expiring certificate, up to `CERTIFICATE_FINDINGS_MAX_COUNT`. If there are
+/// more certificates, the last finding says so.
 fn certificates(node: &str, expiring: Vec<Expiry>) -> Vec<Finding> {
     let has_more = expiring.len() > CERTIFICATE_FINDINGS_MAX_COUNT;
     let named = expiring.into_iter().take(CERTIFICATE_FINDINGS_MAX_COUNT);
@@ -164,16 +166,16 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "kept_copies", message, action))
 }
 
-/// Like `kept_copies`, reports old copies of data in the data directory. If some are in the `set-aside` directory, it advises
-/// moving or deleting that directory right away. The usual advice is to delete the copies once the cluster is healthy, but a
-/// full disk keeps the cluster from becoming healthy.
+/// Like `kept_copies`, reports old copies of data in the data directory. If some are in the `set-aside`
+/// directory, it advises moving or deleting that directory right away. The usual advice is to delete the
+/// copies once the cluster is healthy, but a full disk keeps the cluster from becoming healthy.
 fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     let finding = kept_copies(node, dir)?;
     Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })
 }
 
-/// The finding that this node lacks the disk space for the leader's data. The message omits the current free space, because the
-/// finding would otherwise be logged again whenever that number changes.
+/// The finding that this node lacks the disk space for the leader's data. The message omits the current free
+/// space, because the finding would otherwise be logged again whenever that number changes.
 fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>) -> Finding {
     let message = format!(
         "node {node} cannot take the leader's data, because its {medium} lacks space: it needs up to {}, in addition to {} that are reserved",
@@ -186,10 +188,12 @@ fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>)
     Finding::new(Severity::Warning, NO_DISK_SPACE, message, action)
 }
 
-/// Returns advice to free disk space by moving or deleting the `set-aside` directory, or `None` if that directory holds no data.
-/// A node keeps its old data there after healing, that is, after rejoining its cluster under a new ID.
+/// Returns advice to free disk space by moving or deleting the `set-aside` directory, or `None` if that
+/// directory holds no data. A node keeps its old data there after healing, that is, after rejoining its
+/// cluster under a new ID.
 ///
-/// The advice does not cover the files that a repair has kept, because they may hold the only copy of a write.
+/// The advice does not cover the files that a repair has kept, because they may hold the only copy of a
+/// write.
 fn set_aside_advice(dir: &Path) -> Option<String> {
     let copies = dir.join(SET_ASIDE_DIR);
     let size = ByteSize(entries(&copies).iter().map(|path| bytes_below(path)).sum());

@@ -1,16 +1,19 @@
 //! Limits the memory used to apply committed entries, by reading them from the log in small batches.
 //!
-//! openraft 0.10.2 loads a whole committed range into memory before it applies any of it, and loads up to 1,024 further entries
-//! meanwhile. That can be gigabytes while a member catches up, or replays its log at startup. So `Placeholders` gives openraft
-//! placeholders: entries whose request is replaced by an empty one. [`ApplyFromLog`] reads each real entry again just before it
-//! is applied. A short range of small requests, which is the usual case, is read only once.
+//! openraft 0.10.2 loads a whole committed range into memory before it applies any of it, and loads up to
+//! 1,024 further entries meanwhile. That can be gigabytes while a member catches up, or replays its log at
+//! startup. So `Placeholders` gives openraft placeholders: entries whose request is replaced by an empty one.
+//! [`ApplyFromLog`] reads each real entry again just before it is applied. A short range of small requests,
+//! which is the usual case, is read only once.
 //!
 //! # Invariants
 //!
-//! - A placeholder keeps its entry's log ID, and a membership entry is never replaced. openraft needs log IDs and memberships
-//!   for its replies.
-//! - No placeholder reaches the state machine. A Raft that has a `Placeholders` reader must have an [`ApplyFromLog`] too.
-//! - An entry cannot change between the two reads: it is committed, and the log never purges an entry that is not applied yet.
+//! - A placeholder keeps its entry's log ID, and a membership entry is never replaced. openraft needs log IDs
+//!   and memberships for its replies.
+//! - No placeholder reaches the state machine. A Raft that has a `Placeholders` reader must have an
+//!   [`ApplyFromLog`] too.
+//! - An entry cannot change between the two reads: it is committed, and the log never purges an entry that is
+//!   not applied yet.
 
 use std::fmt::Debug;
 use std::io;
@@ -28,12 +31,13 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftLogReader, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-/// If the requests in a batch of log entries average more than this size, openraft gets placeholders (entries with empty
-/// requests) instead, to save memory. At this size, the 1,024 entries that openraft reads ahead take 2 MiB.
+/// If the requests in a batch of log entries average more than this size, openraft gets placeholders (entries
+/// with empty requests) instead, to save memory. At this size, the 1,024 entries that openraft reads ahead
+/// take 2 MiB.
 const KEPT_AVERAGE_MAX_BYTES: usize = 2 * 1024;
 
-/// Wraps a log reader to save memory. If the entries that openraft is about to apply are large or many, it returns placeholders:
-/// the same entries with empty requests. `ApplyFromLog` reads the real entries later.
+/// Wraps a log reader to save memory. If the entries that openraft is about to apply are large or many, it
+/// returns placeholders: the same entries with empty requests. `ApplyFromLog` reads the real entries later.
 pub(super) struct Placeholders<R>(pub(super) R);
 
 /// Reads the first entries of a committed range, up to the log's size limit for one read.
@@ -45,8 +49,8 @@ async fn read_committed(log: &mut dyn LimitedRead, range: Range<u64>) -> io::Res
     }
 }
 
-/// The size in bytes of the request in a log entry, or `None` for a blank or membership entry. It is 0 for a placeholder, an
-/// entry whose request was dropped to save memory.
+/// The size in bytes of the request in a log entry, or `None` for a blank or membership entry. It is 0 for a
+/// placeholder, an entry whose request was dropped to save memory.
 pub(super) fn request_bytes(entry: &Entry) -> Option<usize> {
     match &entry.payload {
         EntryPayload::Normal(Proposal(request)) => Some(request.len()),
@@ -55,8 +59,9 @@ pub(super) fn request_bytes(entry: &Entry) -> Option<usize> {
 }
 
 impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R> {
-    /// Streams the entries in `range`, which openraft requests only in order to apply them. The first batch is returned
-    /// unchanged if its requests are small. All other requests are replaced by empty placeholders.
+    /// Streams the entries in `range`, which openraft requests only in order to apply them. The first batch
+    /// is returned unchanged if its requests are small. All other requests are replaced by empty
+    /// placeholders.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -68,8 +73,8 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
             }
             let mut entries = read_committed(log, next..end).await?;
             let bytes: usize = entries.iter().filter_map(request_bytes).sum();
-            // Replace either all requests of a batch with placeholders, or none. The requests may share one buffer, which a
-            // single kept request would keep in memory.
+            // Replace either all requests of a batch with placeholders, or none. The requests may share one
+            // buffer, which a single kept request would keep in memory.
             if next > start || bytes > entries.len() * KEPT_AVERAGE_MAX_BYTES {
                 for entry in entries.iter_mut().filter(|entry| request_bytes(entry).is_some()) {
                     entry.payload = EntryPayload::Normal(Proposal(Bytes::new()));
@@ -81,11 +86,12 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
         reads.try_flatten()
     }
 
-    /// Returns a single entry unchanged. A longer range goes through `entries_stream`, which may replace requests with empty
-    /// placeholders.
+    /// Returns a single entry unchanged. A longer range goes through `entries_stream`, which may replace
+    /// requests with empty placeholders.
     ///
-    /// openraft calls this method with longer ranges only at startup, to apply entries again and to find memberships. It then
-    /// asks for 64 entries at a time, whatever their size, and never for an entry that the log lacks.
+    /// openraft calls this method with longer ranges only at startup, to apply entries again and to find
+    /// memberships. It then asks for 64 entries at a time, whatever their size, and never for an entry that
+    /// the log lacks.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -106,8 +112,8 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
     }
 }
 
-/// A dyn-compatible log reader whose `read` returns one size-limited batch of entries. It erases the reader's type, so that
-/// `ApplyFromLog`, and with it the Raft handle, needs no type parameter for the log.
+/// A dyn-compatible log reader whose `read` returns one size-limited batch of entries. It erases the reader's
+/// type, so that `ApplyFromLog`, and with it the Raft handle, needs no type parameter for the log.
 trait LimitedRead: Send + Sync {
     fn read(&mut self, start: u64, end: u64) -> BoxFuture<'_, io::Result<Vec<Entry>>>;
 }
@@ -118,8 +124,8 @@ impl<R: RaftLogReader<TypeConfig>> LimitedRead for R {
     }
 }
 
-/// Wraps the state machine for openraft. To save memory, openraft may be given placeholders, which are entries with empty
-/// requests. This wrapper reads the real entry from the log just before it is applied.
+/// Wraps the state machine for openraft. To save memory, openraft may be given placeholders, which are
+/// entries with empty requests. This wrapper reads the real entry from the log just before it is applied.
 pub struct ApplyFromLog {
     state: StateMachine,
     log: Box<dyn LimitedRead>,
@@ -131,8 +137,8 @@ impl ApplyFromLog {
     }
 }
 
-/// Streams the entries in `asked`, which openraft wants applied. Each placeholder (an entry with an empty request) is replaced
-/// by the real entry from `log`.
+/// Streams the entries in `asked`, which openraft wants applied. Each placeholder (an entry with an empty
+/// request) is replaced by the real entry from `log`.
 fn replace_placeholders<S>(
     asked: S,
     log: &mut dyn LimitedRead,

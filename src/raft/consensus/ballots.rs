@@ -1,4 +1,5 @@
-//! Records how the voters answered this node's campaign, so that a log message can name the cause of a failed election.
+//! Records how the voters answered this node's campaign, so that a log message can name the cause of a failed
+//! election.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,17 +9,18 @@ use aspen_store::types::{TypeConfig, Vote};
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
-/// The least time between two warnings about failed elections. A warning is not repeated while its cause stays the same.
+/// The least time between two warnings about failed elections. A warning is not repeated while its cause
+/// stays the same.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each voter's latest answer to this node's vote or pre-vote requests, since this node last had a leader. Used to log why an
-/// election fails.
+/// Each voter's latest answer to this node's vote or pre-vote requests, since this node last had a leader.
+/// Used to log why an election fails.
 #[derive(Debug, Default)]
 pub(super) struct Ballots {
     began: Option<Instant>,
     answers: BTreeMap<NodeId, String>,
-    /// The vote that this node has asked others to grant, while it is a candidate. It is cleared when the node next saves any
-    /// vote to disk.
+    /// The vote that this node has asked others to grant, while it is a candidate. It is cleared when the
+    /// node next saves any vote to disk.
     candidacy: Option<Vote>,
     last_save: Duration,
     warned: Option<(String, Instant)>,
@@ -30,7 +32,8 @@ impl Ballots {
         self.note_answer(voter, request, None);
     }
 
-    /// Records how `voter` answered a vote or pre-vote request. A `response` of `None` means that it has not answered.
+    /// Records how `voter` answered a vote or pre-vote request. A `response` of `None` means that it has not
+    /// answered.
     pub(super) fn note_answer(
         &mut self,
         voter: NodeId,
@@ -67,14 +70,15 @@ impl Ballots {
         }
     }
 
-    /// Returns the voters' answers as text, if it is time to warn that this node's campaign keeps failing. All of these must hold:
+    /// Returns the voters' answers as text, if it is time to warn that this node's campaign keeps failing.
+    /// All of these must hold:
     ///
     /// - The campaign has lasted at least `after`.
     /// - The answers differ from those in the last warning.
     /// - `WARNING_INTERVAL` has passed since that warning.
     ///
-    /// `last_heard` is the time since a leader's last message. If that message came during the campaign, this forgets the
-    /// answers and returns `None`.
+    /// `last_heard` is the time since a leader's last message. If that message came during the campaign, this
+    /// forgets the answers and returns `None`.
     pub(super) fn lasting_failure(
         &mut self,
         after: Duration,

@@ -1,21 +1,22 @@
-//! Defines the leader's view: when a majority last confirmed the leader, and how far each member has replicated. Heartbeats
-//! carry this view, so that an idle follower need not poll for it.
+//! Defines the leader's view: when a majority last confirmed the leader, and how far each member has
+//! replicated. Heartbeats carry this view, so that an idle follower need not poll for it.
 //!
-//! A follower cannot know how long a heartbeat was delayed, so the view's times are sent as ages. The leader computes each age
-//! as of the moment when it received the follower's previous reply on that stream. The follower subtracts the age from a time
-//! before it sent that reply. So a delay can only make an event look older than it is.
+//! A follower cannot know how long a heartbeat was delayed, so the view's times are sent as ages. The leader
+//! computes each age as of the moment when it received the follower's previous reply on that stream. The
+//! follower subtracts the age from a time before it sent that reply. So a delay can only make an event look
+//! older than it is.
 //!
 //! # Invariants
-//! No delay of a heartbeat or a reply makes a follower's state look more recent than it is. The first heartbeat of a stream
-//! carries no view.
+//! No delay of a heartbeat or a reply makes a follower's state look more recent than it is. The first
+//! heartbeat of a stream carries no view.
 
 use std::time::{Duration, Instant};
 
 use aspen_model::{LeaderView, MemberProgress};
 use aspen_store::types::Vote;
 
-/// The leader's knowledge at the moment `taken_at`: when a majority last confirmed its leadership, and how far each member has
-/// replicated.
+/// The leader's knowledge at the moment `taken_at`: when a majority last confirmed its leadership, and how
+/// far each member has replicated.
 #[derive(Debug)]
 pub struct OwnView {
     pub vote: Vote,
@@ -28,8 +29,8 @@ pub struct OwnView {
 }
 
 impl OwnView {
-    /// Converts this view to the `LeaderView` that is sent to a follower. Each time becomes an age: how long before `origin` it
-    /// happened. An event after `origin` gets age zero.
+    /// Converts this view to the `LeaderView` that is sent to a follower. Each time becomes an age: how long
+    /// before `origin` it happened. An event after `origin` gets age zero.
     pub fn dated(&self, origin: Instant) -> LeaderView {
         let redate = |ago_ms| {
             let age = (origin + Duration::from_millis(ago_ms)).saturating_duration_since(self.taken_at);

@@ -1,9 +1,10 @@
-//! Periodically finds the members that are catching up with the leader, so that the leader does not purge the log entries that
-//! they need.
+//! Periodically finds the members that are catching up with the leader, so that the leader does not purge the
+//! log entries that they need.
 //!
-//! A member counts as catching up once it is responsive, but lacks entries that the leader's snapshot covers. It has caught up
-//! once it has all entries that the leader had applied at the previous check. A member that stops answering still counts as
-//! catching up for up to `OUTAGE_MAX_MS`, because its transfer resumes when it returns.
+//! A member counts as catching up once it is responsive, but lacks entries that the leader's snapshot covers.
+//! It has caught up once it has all entries that the leader had applied at the previous check. A member that
+//! stops answering still counts as catching up for up to `OUTAGE_MAX_MS`, because its transfer resumes when
+//! it returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use aspen_model::NodeId;
 use super::membership::matched_index;
 use super::observe::{self, Metrics};
 
-/// A lagging member starts to count as catching up only if it has answered the leader within this time. This is shorter than the
-/// pause between two runs of `CatchingUp::check`, which looks at the snapshot from its previous run. So such an answer shows
-/// that the member was running after that snapshot was made.
+/// A lagging member starts to count as catching up only if it has answered the leader within this time. This
+/// is shorter than the pause between two runs of `CatchingUp::check`, which looks at the snapshot from its
+/// previous run. So such an answer shows that the member was running after that snapshot was made.
 const ANSWERED_WITHIN_MS: u64 = 900;
 
-/// A member that has not answered the leader for this long no longer counts as catching up. It is longer than a reboot or a
-/// reconnect takes.
+/// A member that has not answered the leader for this long no longer counts as catching up. It is longer than
+/// a reboot or a reconnect takes.
 const OUTAGE_MAX_MS: u64 = 300_000;
 
 /// The members that were catching up at the last check.
@@ -52,8 +53,8 @@ impl CatchingUp {
     }
 }
 
-/// Whether any member needs a snapshot, because it lacks entries that this leader has purged. Members that have not answered
-/// within `OUTAGE_MAX_MS` are ignored.
+/// Whether any member needs a snapshot, because it lacks entries that this leader has purged. Members that
+/// have not answered within `OUTAGE_MAX_MS` are ignored.
 pub fn awaits_snapshot(metrics: &Metrics) -> bool {
     let purged = metrics.purged.map(|last| last.index);
     let runs = |id| observe::has_answered_within(metrics, id, Duration::from_millis(OUTAGE_MAX_MS));

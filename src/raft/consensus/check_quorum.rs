@@ -1,14 +1,16 @@
-//! Pauses the heartbeats of a leader that gets no answers from a majority of the voters, so that another leader can be elected.
+//! Pauses the heartbeats of a leader that gets no answers from a majority of the voters, so that another
+//! leader can be elected.
 //!
-//! A follower that still hears such a leader never starts an election, even if that follower could reach a majority. openraft
-//! has its own setting for this, `quorum_loss_probe_interval`, but it is too strict. It waits only one election timeout, counted
-//! from when the last answered request was sent. A single slow disk write on a majority of the voters would then depose the
-//! leader.
+//! A follower that still hears such a leader never starts an election, even if that follower could reach a
+//! majority. openraft has its own setting for this, `quorum_loss_probe_interval`, but it is too strict. It
+//! waits only one election timeout, counted from when the last answered request was sent. A single slow disk
+//! write on a majority of the voters would then depose the leader.
 //!
 //! # Invariants
 //!
-//! A leader never pauses its heartbeats while a majority answers within `quorum_timeout`. After that timeout, it alternates
-//! between pausing and sending them. Each phase lasts `SILENCE_ELECTION_TIMEOUTS` election timeouts.
+//! A leader never pauses its heartbeats while a majority answers within `quorum_timeout`. After that timeout,
+//! it alternates between pausing and sending them. Each phase lasts `SILENCE_ELECTION_TIMEOUTS` election
+//! timeouts.
 
 use std::time::Duration;
 
@@ -21,29 +23,31 @@ use super::state::ConsensusState;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// How long a leader that has lost its majority pauses its heartbeats, in election timeouts. The pause must be long enough for
-/// the followers to elect a new leader. They need up to two timeouts to start an election, and one more for each retry.
+/// How long a leader that has lost its majority pauses its heartbeats, in election timeouts. The pause must
+/// be long enough for the followers to elect a new leader. They need up to two timeouts to start an election,
+/// and one more for each retry.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
-/// How many disk syncs a follower may need before it can answer a new leader promptly. One may already be in progress, and the
-/// leader's vote, a log truncation and an append take one each. A new leader allows extra time for these syncs before it gives
-/// up on a majority and pauses its heartbeats.
+/// How many disk syncs a follower may need before it can answer a new leader promptly. One may already be in
+/// progress, and the leader's vote, a log truncation and an append take one each. A new leader allows extra
+/// time for these syncs before it gives up on a majority and pauses its heartbeats.
 const SYNCS_BEFORE_FIRST_ANSWER_COUNT: u32 = 4;
 
-/// Decides whether this node, as leader, keeps sending heartbeats. A leader that no majority answers pauses them, so that its
-/// followers can elect another leader.
+/// Decides whether this node, as leader, keeps sending heartbeats. A leader that no majority answers pauses
+/// them, so that its followers can elect another leader.
 #[derive(Debug, Default)]
 pub struct CheckQuorum {
-    /// The term in which this node is the leader, and when it was first seen to lead in that term. It is `None` if the node does
-    /// not lead, or is the only voter.
+    /// The term in which this node is the leader, and when it was first seen to lead in that term. It is
+    /// `None` if the node does not lead, or is the only voter.
     elected: Option<(u64, InstantOf<TypeConfig>)>,
-    /// The last term in which this node was an established leader: a majority had confirmed it within the leader lease, which is
-    /// the maximum election timeout.
+    /// The last term in which this node was an established leader: a majority had confirmed it within the
+    /// leader lease, which is the maximum election timeout.
     established: Option<u64>,
 }
 
 impl CheckQuorum {
-    /// Whether this node, if it leads, should send a heartbeat now. It must be called once per heartbeat interval.
+    /// Whether this node, if it leads, should send a heartbeat now. It must be called once per heartbeat
+    /// interval.
     pub fn allows_heartbeat(
         &mut self,
         raft: &RaftHandle,
@@ -81,8 +85,9 @@ fn quorum_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(timings.election_timeout_max_ms + 2 * timings.heartbeat_interval_ms)
 }
 
-/// Whether a leader should send heartbeats, given that no majority has answered it for the duration `unanswered`. It is true
-/// until `quorum_timeout`. After that, pausing and sending alternate in phases of `SILENCE_ELECTION_TIMEOUTS` election timeouts.
+/// Whether a leader should send heartbeats, given that no majority has answered it for the duration
+/// `unanswered`. It is true until `quorum_timeout`. After that, pausing and sending alternate in phases of
+/// `SILENCE_ELECTION_TIMEOUTS` election timeouts.
 fn sends_heartbeats(unanswered: Duration, timings: &RaftTimings) -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeadsWithoutQuorum) {

@@ -4,7 +4,8 @@
 //!
 //! - records in [`QuorumClock`] when each voter answers
 //! - merges commit notifications into the next append request with entries
-//! - answers a new leader's first append (a probe) locally, if the voter's election reply has already shown where its log ends
+//! - answers a new leader's first append (a probe) locally, if the voter's election reply has already shown
+//!   where its log ends
 //! - keeps waiting for votes that a slow disk delays
 //! - rejects follower replies that would make openraft panic
 //! - writes a snapshot file when a member needs one
@@ -41,15 +42,16 @@ use super::state::{ConsensusState, ForgetRemoved};
 use super::voter_logs::{VoterLog, VoterLogs};
 use crate::RaftHandle;
 
-/// The leader writes a snapshot file for a lagging member only if that member has answered the leader within this time.
+/// The leader writes a snapshot file for a lagging member only if that member has answered the leader within
+/// this time.
 const SNAPSHOT_FOR_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// The pause before retrying after a snapshot file could not be written. Attempts are expensive, because each may read the
-/// entire state.
+/// The pause before retrying after a snapshot file could not be written. Attempts are expensive, because each
+/// may read the entire state.
 const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The extra time that a candidate waits for a vote, beyond the request's timeout. It lets a voter with a slow disk finish the
-/// sync in progress, and then sync its vote.
+/// The extra time that a candidate waits for a vote, beyond the request's timeout. It lets a voter with a
+/// slow disk finish the sync in progress, and then sync its vote.
 const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
 
 /// Wraps a Raft network, so that each of its clients is a [`CheckedClient`].
@@ -80,14 +82,14 @@ impl<N> CheckedNetwork<N> {
         }
     }
 
-    /// Stores a handle to `raft`'s metrics, which `ReplyCheck` reads to check followers' replies. `raft` must be the Raft that
-    /// uses this network.
+    /// Stores a handle to `raft`'s metrics, which `ReplyCheck` reads to check followers' replies. `raft` must
+    /// be the Raft that uses this network.
     pub(super) fn observe(&self, raft: &RaftHandle) {
         self.followers.metrics.get_or_init(|| raft.metrics());
     }
 
-    /// Returns the function that makes this network forget removed members. A reply that arrives after the removal is
-    /// forgotten at the function's next call.
+    /// Returns the function that makes this network forget removed members. A reply that arrives after the
+    /// removal is forgotten at the function's next call.
     pub(super) fn forget_removed(&self) -> ForgetRemoved {
         let clock = self.clock.clone();
         let followers = self.followers.clone();
@@ -138,25 +140,26 @@ where
     }
 }
 
-/// Wraps Raft's network client for one peer. It checks and times the peer's replies, merges commit notifications, retries slow
-/// vote requests, and writes a snapshot file if the peer needs one.
+/// Wraps Raft's network client for one peer. It checks and times the peer's replies, merges commit
+/// notifications, retries slow vote requests, and writes a snapshot file if the peer needs one.
 pub(crate) struct CheckedClient<C> {
     client: C,
     target: NodeId,
     clock: Arc<QuorumClock>,
-    /// Tells this client when to send the commit notifications that it holds back to merge them with later entries. It is `None`
-    /// unless the client replicates the log, because heartbeats must never be delayed.
+    /// Tells this client when to send the commit notifications that it holds back to merge them with later
+    /// entries. It is `None` unless the client replicates the log, because heartbeats must never be delayed.
     notifier: Option<Arc<CommitNotify>>,
     elections: Arc<Elections>,
     check: ReplyCheck,
     log: VoterLog,
     reader: StateReader,
-    /// The future that writes a snapshot file for this peer. The writing continues while the file is transferred. If it fails,
-    /// the next attempt to send a snapshot reports the failure and pauses.
+    /// The future that writes a snapshot file for this peer. The writing continues while the file is
+    /// transferred. If it fails, the next attempt to send a snapshot reports the failure and pauses.
     writing: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
-/// The append requests that were sent on one stream and are not answered yet, oldest first. Replies arrive in the same order.
+/// The append requests that were sent on one stream and are not answered yet, oldest first. Replies arrive in
+/// the same order.
 #[derive(Default)]
 struct Unanswered(Mutex<VecDeque<Sent>>);
 
@@ -190,8 +193,9 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClie
                 return Ok(futures::stream::iter([Ok(Err(conflict))]).boxed());
             }
             if self.notifier.is_none() {
-                // This client sends only heartbeats. A heartbeat's `prev_log_id` is the last entry that the follower has
-                // acknowledged, so record it for the check that the follower has not lost entries.
+                // This client sends only heartbeats. A heartbeat's `prev_log_id` is the last entry that the
+                // follower has acknowledged, so record it for the check that the follower has not lost
+                // entries.
                 self.check.note_matched(first.prev_log_id);
             }
             let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
@@ -233,8 +237,9 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for CheckedClient<C> {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.elections.with_ballots(|ballots| ballots.note_request(self.target, &rpc));
-        // A voter answers only after it has synced its vote, which may take longer than one request's timeout. So repeat a
-        // request that has timed out. That is harmless, and also replaces a request that was lost.
+        // A voter answers only after it has synced its vote, which may take longer than one request's
+        // timeout. So repeat a request that has timed out. That is harmless, and also replaces a request that
+        // was lost.
         let deadline = Instant::now() + option.hard_ttl() + VOTE_SYNC_TIMEOUT;
         let is_awaited = || Instant::now() < deadline && self.elections.awaits(&rpc.vote);
         let response = loop {
@@ -300,8 +305,8 @@ impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeCo
                 () = self.reader.snapshot_begun() => {}
             }
         }
-        // Return an error, so that Raft retries with the current snapshot. The snapshot that Raft passed in had no file, and the
-        // file being written may end at a later entry.
+        // Return an error, so that Raft retries with the current snapshot. The snapshot that Raft passed in
+        // had no file, and the file being written may end at a later entry.
         Err(StreamingError::Unreachable(Unreachable::from_string("the snapshot was not written yet")))
     }
 }

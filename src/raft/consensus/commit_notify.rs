@@ -13,12 +13,12 @@ use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
-/// How long the leader delays a commit notification, in case it can be merged with the next entries. The notification is sent
-/// sooner if a client or a watch on a follower is waiting for the commit.
+/// How long the leader delays a commit notification, in case it can be merged with the next entries. The
+/// notification is sent sooner if a client or a watch on a follower is waiting for the commit.
 pub const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
 
-/// Tells the leader's replication streams to stop holding back their commit notifications. A stream otherwise delays a
-/// notification briefly, in order to merge it with the next entries.
+/// Tells the leader's replication streams to stop holding back their commit notifications. A stream otherwise
+/// delays a notification briefly, in order to merge it with the next entries.
 #[derive(Debug, Default)]
 pub struct CommitNotify {
     release: Notify,
@@ -31,13 +31,14 @@ impl CommitNotify {
         self.release.notify_waiters();
     }
 
-    /// Records that a client or a watch on a follower is waiting for the next commit. The next `send_to_readers` call then sends
-    /// the delayed commit notifications.
+    /// Records that a client or a watch on a follower is waiting for the next commit. The next
+    /// `send_to_readers` call then sends the delayed commit notifications.
     pub fn expect_reader(&self) {
         self.has_readers.store(true, Ordering::Relaxed);
     }
 
-    /// Sends the delayed commit notifications now, but only if `expect_reader` was called since this method last ran.
+    /// Sends the delayed commit notifications now, but only if `expect_reader` was called since this method
+    /// last ran.
     pub fn send_to_readers(&self) {
         if self.has_readers.swap(false, Ordering::Relaxed) {
             self.send();
@@ -45,8 +46,9 @@ impl CommitNotify {
     }
 }
 
-/// Drops redundant commit notifications (append requests without entries) from a stream. A notification is delayed for up to
-/// `NOTIFICATION_DELAY`, or until `notifier` releases it. If another request arrives meanwhile, that request replaces it.
+/// Drops redundant commit notifications (append requests without entries) from a stream. A notification is
+/// delayed for up to `NOTIFICATION_DELAY`, or until `notifier` releases it. If another request arrives
+/// meanwhile, that request replaces it.
 pub(crate) fn merge_notifications<S>(
     input: S,
     notifier: std::sync::Arc<CommitNotify>,

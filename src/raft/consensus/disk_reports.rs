@@ -1,11 +1,13 @@
 //! Tracks which members have unhealthy disks, and chooses a successor for a leader that should step down.
 //!
-//! A member with an unhealthy disk reports that to the leader periodically. A leader with an unhealthy disk transfers leadership
-//! only if the other voters with healthy disks form a majority. Otherwise each transfer would cost an election and gain nothing.
+//! A member with an unhealthy disk reports that to the leader periodically. A leader with an unhealthy disk
+//! transfers leadership only if the other voters with healthy disks form a majority. Otherwise each transfer
+//! would cost an election and gain nothing.
 //!
 //! # Invariants
 //!
-//! A report is valid for `DISK_REPORT_VALID_MS`. A member without a valid report is either healthy or unreachable.
+//! A report is valid for `DISK_REPORT_VALID_MS`. A member without a valid report is either healthy or
+//! unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -20,8 +22,8 @@ use super::observe::{self, Metrics};
 /// Pause between two reports to the leader from a node whose disk is full or slow.
 pub const DISK_REPORT_INTERVAL_MS: u64 = 1_000;
 
-/// How long a member's disk report stays valid. It spans several report intervals, so that a few lost reports do not make the
-/// disk look healthy.
+/// How long a member's disk report stays valid. It spans several report intervals, so that a few lost reports
+/// do not make the disk look healthy.
 const DISK_REPORT_VALID_MS: u64 = 4_000;
 
 const _: () = assert!(DISK_REPORT_INTERVAL_MS * 3 < DISK_REPORT_VALID_MS);
@@ -56,8 +58,8 @@ impl DiskReports {
     }
 }
 
-/// Chooses the next leader among the other voters that are responsive and have healthy disks: the one with the longest log.
-/// Returns `None` if those voters do not form a majority.
+/// Chooses the next leader among the other voters that are responsive and have healthy disks: the one with
+/// the longest log. Returns `None` if those voters do not form a majority.
 pub fn successor(metrics: &Metrics, unhealthy: &UnhealthyDisks, answered_within: Duration) -> Option<NodeId> {
     let fit = |node_id: NodeId| {
         node_id != metrics.id

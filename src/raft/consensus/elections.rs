@@ -1,9 +1,10 @@
-//! Keeps a new election from interrupting one that is waiting for slow disks. Also ends a leadership transfer that has failed.
+//! Keeps a new election from interrupting one that is waiting for slow disks. Also ends a leadership transfer
+//! that has failed.
 //!
-//! An election needs three disk syncs in a row before the winner's first heartbeat. On slow disks, openraft's timers would start
-//! the next election meanwhile. So after a node has saved a vote, it neither requests nor grants pre-votes for a while. That
-//! pause is up to `SYNCS_AFTER_VOTE_COUNT` times as long as the save took, so on a fast disk it ends long before any timer
-//! fires.
+//! An election needs three disk syncs in a row before the winner's first heartbeat. On slow disks, openraft's
+//! timers would start the next election meanwhile. So after a node has saved a vote, it neither requests nor
+//! grants pre-votes for a while. That pause is up to `SYNCS_AFTER_VOTE_COUNT` times as long as the save took,
+//! so on a fast disk it ends long before any timer fires.
 //!
 //! # Invariants
 //!
@@ -23,12 +24,12 @@ use super::ballots::Ballots;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// How many more syncs an election may need after this node has synced its vote: two on another voter whose disk is busy, and
-/// then one on the winner.
+/// How many more syncs an election may need after this node has synced its vote: two on another voter whose
+/// disk is busy, and then one on the winner.
 const SYNCS_AFTER_VOTE_COUNT: u32 = 3;
 
-/// A node ID that no member has. A leader votes for it in order to step down after a failed leadership transfer. Such a vote
-/// ranks below a vote for any real candidate in the same term.
+/// A node ID that no member has. A leader votes for it in order to step down after a failed leadership
+/// transfer. Such a vote ranks below a vote for any real candidate in the same term.
 const NO_CANDIDATE: NodeId = NodeId(0);
 
 /// Tracks the election or the leadership transfer in which this node currently takes part.
@@ -68,14 +69,14 @@ impl Elections {
         self.lock().in_progress_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// If this node is the leader, how long its election took. That time includes a disk sync on a majority of the voters, so it
-    /// indicates how slow their disks are.
+    /// If this node is the leader, how long its election took. That time includes a disk sync on a majority
+    /// of the voters, so it indicates how slow their disks are.
     pub(super) fn last_duration(&self) -> Duration {
         self.lock().last_duration
     }
 
-    /// Whether this node is still campaigning with `vote`, so that answers to its vote request are worth waiting for. That is
-    /// the case while `vote` is the last vote that it saved.
+    /// Whether this node is still campaigning with `vote`, so that answers to its vote request are worth
+    /// waiting for. That is the case while `vote` is the last vote that it saved.
     pub(super) fn awaits(&self, vote: &Vote) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::SlowVoteAbandoned) {
@@ -88,8 +89,8 @@ impl Elections {
         note(&mut self.lock().ballots);
     }
 
-    /// Logs a warning with the voters' answers if this node has been campaigning without success for `quorum_lost_after_ms`.
-    /// `last_heard` is the time since the last message from a leader.
+    /// Logs a warning with the voters' answers if this node has been campaigning without success for
+    /// `quorum_lost_after_ms`. `last_heard` is the time since the last message from a leader.
     pub fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
         if self.is_in_progress() || self.lock().is_saving {
             return;
@@ -109,20 +110,20 @@ impl Elections {
         }
     }
 
-    /// Whether this node's `pre_vote` would compete with the node to which it is transferring leadership. That is so if both try
-    /// to win the same term. The other node may still be syncing its vote.
+    /// Whether this node's `pre_vote` would compete with the node to which it is transferring leadership.
+    /// That is so if both try to win the same term. The other node may still be syncing its vote.
     pub(super) fn competes_with_transfer(&self, pre_vote: &Vote) -> bool {
         let term =
             self.lock().transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);
         term == Some(pre_vote.leader_id().term)
     }
 
-    /// Steps down if the target of a leadership transfer has not taken over within `quorum_lost_after_ms`, so that this node can
-    /// be elected again.
+    /// Steps down if the target of a leadership transfer has not taken over within `quorum_lost_after_ms`, so
+    /// that this node can be elected again.
     ///
-    /// On its own, openraft ends a failed transfer by making this node campaign after one election timeout. That is too early
-    /// for a target with a slow disk. It also never happens if this node must not campaign, for example because its disk is
-    /// full.
+    /// On its own, openraft ends a failed transfer by making this node campaign after one election timeout.
+    /// That is too early for a target with a slow disk. It also never happens if this node must not campaign,
+    /// for example because its disk is full.
     pub async fn end_failed_transfer(&self, raft: &RaftHandle, timings: &RaftTimings) {
         #[cfg(madsim)]
         if planted::has(Bug::TransferNeverEnds) {
@@ -137,8 +138,8 @@ impl Elections {
             last_log_id: transfer.last_log_id().copied(),
             leadership_transfer_from: Some(*transfer.from_leader()),
         };
-        // Step down by granting a vote for a nonexistent candidate in the next term. Raft refuses that vote if the transfer has
-        // already led to an election.
+        // Step down by granting a vote for a nonexistent candidate in the next term. Raft refuses that vote
+        // if the transfer has already led to an election.
         if raft.vote(step_down).await.is_ok_and(|response| response.vote_granted) {
             tracing::warn!(
                 "node {} did not take over the leadership within {timeout_ms} ms: this node steps down for a new election",

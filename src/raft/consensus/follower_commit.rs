@@ -1,15 +1,17 @@
-//! Lets a follower in a cluster of three voters commit an entry by itself, one round trip before the leader's notification could
-//! arrive.
+//! Lets a follower in a cluster of three voters commit an entry by itself, one round trip before the leader's
+//! notification could arrive.
 //!
-//! The leader announces how far it has flushed its log. If a follower has flushed an announced entry too, that entry is on two
-//! of the three disks. The follower then raises its commit index as if the leader had told it to. See ADR 0051.
+//! The leader announces how far it has flushed its log. If a follower has flushed an announced entry too,
+//! that entry is on two of the three disks. The follower then raises its commit index as if the leader had
+//! told it to. See ADR 0051.
 //!
 //! # Invariants
 //!
-//! - A follower commits only an entry of the leader's term, which both nodes have flushed under that leader's vote.
+//! - A follower commits only an entry of the leader's term, which both nodes have flushed under that leader's
+//!   vote.
 //! - The leader announces nothing while the membership changes.
-//! - The leader records an entry before it announces it. Its reads can then wait for every write that a follower may have
-//!   acknowledged.
+//! - The leader records an entry before it announces it. Its reads can then wait for every write that a
+//!   follower may have acknowledged.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -26,17 +28,17 @@ use tokio::sync::mpsc;
 use super::observe::Metrics;
 use crate::RaftHandle;
 
-/// The number of voters at which followers can commit entries by themselves. With three voters, the leader and any one follower
-/// form a majority.
+/// The number of voters at which followers can commit entries by themselves. With three voters, the leader
+/// and any one follower form a majority.
 const VOTER_COUNT: usize = 3;
 
-/// While a leader's proposed but unapplied writes exceed this size, it stops telling followers how far it has flushed its log.
-/// Followers may commit such entries by themselves, so reads must wait for all of them, and would then wait for the whole
-/// backlog.
+/// While a leader's proposed but unapplied writes exceed this size, it stops telling followers how far it has
+/// flushed its log. Followers may commit such entries by themselves, so reads must wait for all of them, and
+/// would then wait for the whole backlog.
 const BACKLOG_MAX_BYTES: usize = 512 * 1024;
 
-/// Tracks the last entry that this leader has announced to its followers as flushed. Followers may commit announced entries by
-/// themselves. Also tracks the size of the leader's unapplied writes.
+/// Tracks the last entry that this leader has announced to its followers as flushed. Followers may commit
+/// announced entries by themselves. Also tracks the size of the leader's unapplied writes.
 #[derive(Debug, Default)]
 pub struct Announced {
     last: Mutex<Option<LogId>>,
@@ -54,8 +56,8 @@ impl Drop for InBacklog<'_> {
 }
 
 impl Announced {
-    /// Returns the index of the last entry that this node has announced to followers as flushed, or `None` unless `leader`
-    /// proposed that entry. Followers may have committed up to that index by themselves.
+    /// Returns the index of the last entry that this node has announced to followers as flushed, or `None`
+    /// unless `leader` proposed that entry. Followers may have committed up to that index by themselves.
     pub fn index_under(&self, leader: &LeaderIdOf<TypeConfig>) -> Option<u64> {
         self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
     }
@@ -65,8 +67,8 @@ impl Announced {
         InBacklog(self, bytes)
     }
 
-    /// Whether the leader's whole log is likely to be committed within a round trip. That is assumed if its unapplied writes
-    /// take at most `BACKLOG_MAX_BYTES`, and one of `voters` has all committed entries.
+    /// Whether the leader's whole log is likely to be committed within a round trip. That is assumed if its
+    /// unapplied writes take at most `BACKLOG_MAX_BYTES`, and one of `voters` has all committed entries.
     pub fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
         let matched = |voter| *metrics.replication.as_ref()?.get(voter)?;
         self.backlog_bytes.load(Ordering::Relaxed) <= BACKLOG_MAX_BYTES
@@ -92,9 +94,9 @@ pub fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
-/// Returns the last flushed entry, which this leader may announce so that followers can commit it by themselves, and the voters
-/// to notify. Returns `None` unless this node leads a committed membership of three voters, and proposed that entry in its
-/// current term.
+/// Returns the last flushed entry, which this leader may announce so that followers can commit it by
+/// themselves, and the voters to notify. Returns `None` unless this node leads a committed membership of
+/// three voters, and proposed that entry in its current term.
 ///
 /// Read `state` after `flush`, so that the membership in `state` is at least as new as the flushed entry.
 pub fn announcement(
@@ -135,7 +137,8 @@ pub fn announcement(
     Some((flushed, others))
 }
 
-/// The last flushed entry, but only if the leader in `flush.vote` proposed it. An entry of an earlier leader gives `None`.
+/// The last flushed entry, but only if the leader in `flush.vote` proposed it. An entry of an earlier leader
+/// gives `None`.
 fn own_entry(flush: &FlushPoint<TypeConfig>) -> Option<LogId> {
     flush.last_log_id.filter(|last| flush.vote == vote_of(*last))
 }
@@ -154,8 +157,9 @@ fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<L
     Some(own.min(announced))
 }
 
-/// The follower's loop for committing entries by itself. `announcements` says how far the leader has flushed its log, and an
-/// entry is committed once this follower has flushed it too. Returns when the channel closes or Raft stops.
+/// The follower's loop for committing entries by itself. `announcements` says how far the leader has flushed
+/// its log, and an entry is committed once this follower has flushed it too. Returns when the channel closes
+/// or Raft stops.
 pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
     let mut flushes = raft.watch_log_progress();
     let mut announced = None;

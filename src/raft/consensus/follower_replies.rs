@@ -1,8 +1,8 @@
 //! Checks the replies of followers before openraft sees them.
 //!
-//! openraft panics if a reply does not fit its request, or if a follower has lost entries that it has acknowledged. This module
-//! turns such a reply into a network error. The leader then continues without that follower, and does not send it the lost
-//! entries again.
+//! openraft panics if a reply does not fit its request, or if a follower has lost entries that it has
+//! acknowledged. This module turns such a reply into a network error. The leader then continues without that
+//! follower, and does not send it the lost entries again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -59,8 +59,8 @@ pub(super) enum BadReply {
     OwnVote,
 }
 
-/// The state that all `ReplyCheck`s share: the snapshots sent to each follower, when an error about it was last logged, and
-/// Raft's metrics.
+/// The state that all `ReplyCheck`s share: the snapshots sent to each follower, when an error about it was
+/// last logged, and Raft's metrics.
 #[derive(Default)]
 pub(super) struct Followers {
     known: Mutex<BTreeMap<NodeId, Follower>>,
@@ -91,8 +91,9 @@ pub(super) struct ReplyCheck {
     followers: Arc<Followers>,
     node_id: NodeId,
     acknowledged: Option<LogId>,
-    /// How many snapshots had been sent to this node ID when this `ReplyCheck` was created. The follower is not required to have
-    /// the entries of those snapshots, because they may have gone to an earlier node with the same ID.
+    /// How many snapshots had been sent to this node ID when this `ReplyCheck` was created. The follower is
+    /// not required to have the entries of those snapshots, because they may have gone to an earlier node
+    /// with the same ID.
     earlier_snapshots_count: u64,
 }
 
@@ -134,11 +135,11 @@ impl ReplyCheck {
         Ok(())
     }
 
-    /// The last entry that the follower has acknowledged, according to openraft's metrics. Returns `None` if this node's vote is
-    /// no longer `vote`.
+    /// The last entry that the follower has acknowledged, according to openraft's metrics. Returns `None` if
+    /// this node's vote is no longer `vote`.
     ///
-    /// `self.acknowledged` is not enough. When the follower's address changes, openraft remembers the follower's progress, but
-    /// creates a new client with an empty `ReplyCheck`.
+    /// `self.acknowledged` is not enough. When the follower's address changes, openraft remembers the
+    /// follower's progress, but creates a new client with an empty `ReplyCheck`.
     fn recorded_under(&self, vote: &Vote) -> Option<LogId> {
         let metrics = self.followers.metrics.get()?.borrow_watched();
         *metrics.replication.as_ref().filter(|_| metrics.vote == *vote)?.get(&self.node_id)?
@@ -152,12 +153,12 @@ impl ReplyCheck {
             .last_snapshot
     }
 
-    /// Returns the network error that openraft gets in place of a bad reply. Also logs the reply, at most once per
-    /// `LOG_INTERVAL` for each follower.
+    /// Returns the network error that openraft gets in place of a bad reply. Also logs the reply, at most
+    /// once per `LOG_INTERVAL` for each follower.
     pub(super) fn reject(&self, reply: BadReply) -> Unreachable<TypeConfig> {
         let node_id = self.node_id;
-        // Do not log an error if the follower reports a higher vote for this node. This node may have been elected again since
-        // it sent the request.
+        // Do not log an error if the follower reports a higher vote for this node. This node may have been
+        // elected again since it sent the request.
         if reply == BadReply::OwnVote {
             return Unreachable::new(&reply);
         }
@@ -178,9 +179,9 @@ impl ReplyCheck {
     }
 }
 
-/// Checks a follower's reply that reports a `higher` vote than the one that was `sent`. Rejects a vote that is not in fact
-/// higher, or whose term is at least `TERM_MAX`. Also rejects a higher vote for this node, because that would make this node
-/// lead that term without an election.
+/// Checks a follower's reply that reports a `higher` vote than the one that was `sent`. Rejects a vote that
+/// is not in fact higher, or whose term is at least `TERM_MAX`. Also rejects a higher vote for this node,
+/// because that would make this node lead that term without an election.
 fn higher_vote(sent: &Vote, higher: Vote) -> Result<(), BadReply> {
     let (own, other) = (sent.leader_id(), higher.leader_id());
     if higher <= *sent || other.term >= TERM_MAX {

@@ -1,5 +1,5 @@
-//! Turns openraft's elections on or off for this node. Whether the node may campaign depends on its disk's health, and on its
-//! `Stage`, which says whether it has passed the checks for a rolled-back data directory.
+//! Turns openraft's elections on or off for this node. Whether the node may campaign depends on its disk's
+//! health, and on its `Stage`, which says whether it has passed the checks for a rolled-back data directory.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -12,20 +12,21 @@ use crate::RaftHandle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fitness {
     Fit,
-    /// The node's disk is full or slow, so it does not campaign. If the other voters elect no leader for a while, the disk
-    /// monitor changes its fitness to `Fit`.
+    /// The node's disk is full or slow, so it does not campaign. If the other voters elect no leader for a
+    /// while, the disk monitor changes its fitness to `Fit`.
     LastResort,
     Unfit,
 }
 
-/// Turns this node's elections on or off. The node may campaign only if it is `Fitness::Fit` and has reached `Stage::Member`.
-/// That stage means that it has passed the checks for a rolled-back data directory, which a [`Guard`](crate::guard::Guard) runs.
-/// Without a guard, only the fitness counts.
+/// Turns this node's elections on or off. The node may campaign only if it is `Fitness::Fit` and has reached
+/// `Stage::Member`. That stage means that it has passed the checks for a rolled-back data directory, which a
+/// [`Guard`](crate::guard::Guard) runs. Without a guard, only the fitness counts.
 #[derive(Debug)]
 pub struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,
-    /// Whether this node must neither vote nor serve, because its data was rolled back or has diverged from the cluster's. It is
-    /// a copy of `Stage::is_excluded`, so that each request can read it without the lock.
+    /// Whether this node must neither vote nor serve, because its data was rolled back or has diverged from
+    /// the cluster's. It is a copy of `Stage::is_excluded`, so that each request can read it without the
+    /// lock.
     is_excluded: AtomicBool,
 }
 
@@ -44,8 +45,9 @@ impl ElectionGate {
         self.is_excluded.load(Ordering::Acquire)
     }
 
-    /// Whether this node is fit to be elected, even if only as a last resort. Voters that are starting up must leave the
-    /// election to such a node if its log is longer, because it may hold the only copy of a write.
+    /// Whether this node is fit to be elected, even if only as a last resort. Voters that are starting up
+    /// must leave the election to such a node if its log is longer, because it may hold the only copy of a
+    /// write.
     pub(crate) fn is_electable(&self) -> bool {
         self.lock().1 != Fitness::Unfit
     }

@@ -1,9 +1,10 @@
-//! Tracks the longest recent gap between two messages from the leader. Long round trips, jitter and packet loss all lengthen that gap.
+//! Tracks the longest recent gap between two messages from the leader. Long round trips, jitter and packet
+//! loss all lengthen that gap.
 
 use std::time::{Duration, Instant};
 
-/// The minimum length of a measuring window. Each window records its longest gap between the leader's messages, and only the
-/// current and the previous window are kept.
+/// The minimum length of a measuring window. Each window records its longest gap between the leader's
+/// messages, and only the current and the previous window are kept.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// Tracks the longest gap between two messages from the leader, in the current and the previous `WINDOW`.
@@ -12,7 +13,8 @@ pub(super) struct HeartbeatGaps {
     window_began: Option<Instant>,
     current: Duration,
     previous: Duration,
-    /// The sum of all gaps ever recorded, which is the total time for which a leader's messages were observed.
+    /// The sum of all gaps ever recorded, which is the total time for which a leader's messages were
+    /// observed.
     observed: Duration,
 }
 

@@ -2,12 +2,13 @@
 //!
 //! # Invariants
 //!
-//! - A node becomes a voter only if its log has all entries that the leader had a few seconds ago. So a node that was added with
-//!   a mistyped address never counts towards a quorum.
-//! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and a majority of the
-//!   new voters.
+//! - A node becomes a voter only if its log has all entries that the leader had a few seconds ago. So a node
+//!   that was added with a mistyped address never counts towards a quorum.
+//! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and a
+//!   majority of the new voters.
 //! - `add_learner` and `change` report only a committed membership as their result.
-//! - The last voter is never removed. A change that would leave no responsive majority is refused, unless it is forced.
+//! - The last voter is never removed. A change that would leave no responsive majority is refused, unless it
+//!   is forced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -24,8 +25,8 @@ use openraft::{ChangeMembers, EntryPayload, Membership, ServerState};
 use super::observe::{self, Metrics};
 use crate::RaftHandle;
 
-/// Time for a new member to catch up with the log. It is shorter than the timeout of the whole membership change, so that the
-/// caller gets an error about catching up, and not a general timeout.
+/// Time for a new member to catch up with the log. It is shorter than the timeout of the whole membership
+/// change, so that the caller gets an error about catching up, and not a general timeout.
 const CATCH_UP_TIMEOUT_MS: u64 = 20_000;
 
 /// Time for a new leader to commit its first entry, which takes a sync on the disks of a majority.
@@ -60,12 +61,13 @@ pub async fn init(raft: &RaftHandle, own: Peer, others: Vec<Peer>) -> Result<(),
     })
 }
 
-/// Adds a node as a learner (a member without a vote), and waits until it has caught up. Adding an existing member changes nothing.
+/// Adds a node as a learner (a member without a vote), and waits until it has caught up. Adding an existing
+/// member changes nothing.
 ///
 /// # Errors
 ///
-/// [`ClusterError::NodeIdTaken`] if a member with a different public key has this ID. It also fails if the node does not catch
-/// up, or the leadership is lost.
+/// [`ClusterError::NodeIdTaken`] if a member with a different public key has this ID. It also fails if the
+/// node does not catch up, or the leadership is lost.
 pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChanged, ClusterError> {
     let metrics = observe::metrics(raft);
     if let Some(known) = metrics.membership_config.get_node(&peer.node_id) {
@@ -84,9 +86,9 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
     }
 }
 
-/// Waits until a node has been unresponsive for at least the request timeout, and then returns an `Unreachable` error.
-/// `add_learner` uses this to stop waiting for a dead learner, because that wait would block the membership change that replaces
-/// the learner.
+/// Waits until a node has been unresponsive for at least the request timeout, and then returns an
+/// `Unreachable` error. `add_learner` uses this to stop waiting for a dead learner, because that wait would
+/// block the membership change that replaces the learner.
 async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     let silent_for = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).max(answered_within(raft) * 2);
     tokio::time::sleep(silent_for).await;
@@ -97,8 +99,8 @@ async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     ClusterError::Unreachable { node_id, reason }
 }
 
-/// Changes which members are voters, and removes members, as `change` specifies. If an earlier change has left a joint
-/// membership, that is completed first.
+/// Changes which members are voters, and removes members, as `change` specifies. If an earlier change has
+/// left a joint membership, that is completed first.
 ///
 /// # Errors
 ///
@@ -107,7 +109,8 @@ async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
 /// - [`ClusterError::CatchingUp`] or [`ClusterError::Unreachable`] if a new voter has not caught up.
 /// - `ClusterError::QuorumAtStake` if the change would leave no responsive majority, and is not forced.
 ///
-/// It also fails if the leadership is lost, another change is in progress, or the change is not committed in time.
+/// It also fails if the leadership is lost, another change is in progress, or the change is not committed in
+/// time.
 pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
     finish_joint(raft).await?;
     let checked = observe::metrics(raft);
@@ -141,8 +144,9 @@ pub fn newest_voters(metrics: &Metrics) -> BTreeSet<NodeId> {
     metrics.membership_config.get_joint_config().last().cloned().unwrap_or_default()
 }
 
-/// Checks a membership change without making it. It refuses a change that would fail, or that would leave no responsive majority
-/// and is not forced. It waits for new voters to catch up. Returns the new voter set, or `None` if the voters stay the same.
+/// Checks a membership change without making it. It refuses a change that would fail, or that would leave no
+/// responsive majority and is not forced. It waits for new voters to catch up. Returns the new voter set, or
+/// `None` if the voters stay the same.
 ///
 /// # Errors
 ///
@@ -178,8 +182,9 @@ pub async fn ensure_possible(
     Ok(Some(voters))
 }
 
-/// Waits until the membership in `seen` is committed, and returns it. This serves a request whose change is already in the log,
-/// for example from an earlier attempt. Until the commit, a new leader could still discard that change.
+/// Waits until the membership in `seen` is committed, and returns it. This serves a request whose change is
+/// already in the log, for example from an earlier attempt. Until the commit, a new leader could still
+/// discard that change.
 async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipChanged, ClusterError> {
     let written = seen.membership_config.log_id();
     let is_current = |metrics: &Metrics| metrics.membership_config.log_id() == written;
@@ -191,9 +196,9 @@ async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipC
     }
 }
 
-/// Writes a membership change to the log. If `voters` is given, it writes the joint membership and then the final one. If
-/// `remove` is not empty, a further entry removes those members. Returns the last membership written, or `changed` if there was
-/// nothing to write.
+/// Writes a membership change to the log. If `voters` is given, it writes the joint membership and then the
+/// final one. If `remove` is not empty, a further entry removes those members. Returns the last membership
+/// written, or `changed` if there was nothing to write.
 async fn write_in_steps(
     raft: &RaftHandle,
     mut changed: MembershipChanged,
@@ -214,8 +219,9 @@ async fn write_in_steps(
 
 /// Commits the joint membership of the current voters and the new `voters`.
 ///
-/// This step is explicit because openraft would skip it if every old majority overlaps every new one. A leader could then commit
-/// a change without a majority of the old voters. For example, one of two voters could remove the other by itself.
+/// This step is explicit because openraft would skip it if every old majority overlaps every new one. A
+/// leader could then commit a change without a majority of the old voters. For example, one of two voters
+/// could remove the other by itself.
 async fn enter_joint(
     raft: &RaftHandle,
     voters: &BTreeSet<NodeId>,
@@ -223,7 +229,8 @@ async fn enter_joint(
     let metrics = observe::metrics(raft);
     let nodes: BTreeMap<_, _> =
         metrics.membership_config.nodes().map(|(id, node)| (*id, node.clone())).collect();
-    // This fails only if a voter is missing from `nodes`, which means that another leader has changed the membership meanwhile.
+    // This fails only if a voter is missing from `nodes`, which means that another leader has changed the
+    // membership meanwhile.
     let joint = Membership::new(vec![newest_voters(&metrics), voters.clone()], nodes)
         .map_err(|error| no_leader(&error.to_string()))?;
     let unchanged =
@@ -231,8 +238,8 @@ async fn enter_joint(
     await_change(raft.append_membership(joint, EntryPayload::Blank, [unchanged])).await
 }
 
-/// If this node is the leader, waits up to `FIRST_COMMIT_TIMEOUT_MS` until it has committed an entry in its own term. openraft
-/// refuses membership changes until then.
+/// If this node is the leader, waits up to `FIRST_COMMIT_TIMEOUT_MS` until it has committed an entry in its
+/// own term. openraft refuses membership changes until then.
 pub(super) async fn await_established(raft: &RaftHandle) {
     let is_established = |metrics: &Metrics| {
         metrics.state != ServerState::Leader
@@ -245,8 +252,8 @@ pub(super) async fn await_established(raft: &RaftHandle) {
     wait.metrics(is_established, "the leader has committed an entry").await.ok();
 }
 
-/// Logs `error` and replaces it with `OutcomeUnknown`. Used if a membership change fails after one of its steps is already in
-/// the log, because the original error would wrongly imply that nothing has changed.
+/// Logs `error` and replaces it with `OutcomeUnknown`. Used if a membership change fails after one of its
+/// steps is already in the log, because the original error would wrongly imply that nothing has changed.
 fn partly_written(error: ClusterError) -> ClusterError {
     tracing::warn!("a membership change was only partly written: {error}");
     KvError::OutcomeUnknown { waited_ms: 0 }.into()
@@ -271,7 +278,8 @@ fn has_same_addresses(known: &NodeInfo, reported: &NodeInfo) -> bool {
         && addresses(known) == addresses(reported)
 }
 
-/// Updates the membership with the addresses of those `peers` that have moved. The voters and the members' keys do not change.
+/// Updates the membership with the addresses of those `peers` that have moved. The voters and the members'
+/// keys do not change.
 ///
 /// # Errors
 ///
@@ -328,11 +336,11 @@ pub fn current(metrics: &Metrics) -> MembershipChanged {
     }
 }
 
-/// Waits up to `bound_ms` until a node has the log up to `index`, and has answered a request sent after this call began. An
-/// earlier answer would not prove that the node is still running.
+/// Waits up to `bound_ms` until a node has the log up to `index`, and has answered a request sent after this
+/// call began. An earlier answer would not prove that the node is still running.
 ///
-/// If reaching `index` takes longer than `CAUGHT_UP_WITHIN`, the target moves to the leader's current last entry, and the wait
-/// continues.
+/// If reaching `index` takes longer than `CAUGHT_UP_WITHIN`, the target moves to the leader's current last
+/// entry, and the wait continues.
 async fn await_log_at(
     raft: &RaftHandle,
     node_id: NodeId,
@@ -365,8 +373,8 @@ async fn await_log_at(
     Err(ClusterError::CatchingUp { node_id, matched, needed: index, waited_ms: bound_ms })
 }
 
-/// The last log index that a node is known to have on disk. It is `None` if this node is not the leader, because only the leader
-/// tracks replication.
+/// The last log index that a node is known to have on disk. It is `None` if this node is not the leader,
+/// because only the leader tracks replication.
 pub fn matched_index(metrics: &Metrics, node_id: NodeId) -> Option<u64> {
     let matched = metrics.replication.as_ref()?.get(&node_id)?;
     matched.as_ref().map(|log_id| log_id.index())
@@ -403,7 +411,8 @@ fn translate(error: WriteError) -> ClusterError {
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             ClusterError::ChangeInProgress
         }
-        // This leader is new, and has not committed an entry yet. It will do so shortly, so return an error that the caller retries.
+        // This leader is new, and has not committed an entry yet. It will do so shortly, so return an error
+        // that the caller retries.
         ClientWriteError::ChangeMembershipError(error @ ChangeMembershipError::UncommittedLeaderLog(_)) => {
             no_leader(&error.to_string()).into()
         }

@@ -13,18 +13,20 @@ use openraft::{Instant, RaftMetrics, ServerState};
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
-/// openraft's metrics: a snapshot of this node's Raft state, such as its term, leader, membership and replication progress.
+/// openraft's metrics: a snapshot of this node's Raft state, such as its term, leader, membership and
+/// replication progress.
 pub type Metrics = RaftMetrics<TypeConfig>;
 
 /// Where to send a request that needs the leader, or why it cannot be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// Handle the request here, because this node is the leader. It was just elected, or a quorum has answered it within
-    /// `quorum_lost_after_ms`.
+    /// Handle the request here, because this node is the leader. It was just elected, or a quorum has
+    /// answered it within `quorum_lost_after_ms`.
     Local,
     /// Forward the request to this other node, which is the leader as far as is known.
     Remote(NodeId),
-    /// There is no usable leader: none is known, or this node leads but has lost its quorum. The text explains why.
+    /// There is no usable leader: none is known, or this node leads but has lost its quorum. The text
+    /// explains why.
     NoLeader(String),
     /// The node belongs to no cluster.
     NotInitialized,
@@ -43,8 +45,8 @@ pub fn with_metrics<T>(raft: &RaftHandle, at: impl FnOnce(&Metrics) -> T) -> T {
     at(&raft.metrics().borrow_watched())
 }
 
-/// Decides from Raft's metrics whether a request that needs the leader is handled here, is forwarded to another node, or cannot
-/// be served now.
+/// Decides from Raft's metrics whether a request that needs the leader is handled here, is forwarded to
+/// another node, or cannot be served now.
 pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
     if let Err(fatal) = &metrics.running_state {
         return Route::Stopped(fatal.to_string());
@@ -81,7 +83,8 @@ pub fn has_answered_within(metrics: &Metrics, node_id: NodeId, within: Duration)
     unheard_for(metrics, node_id).is_some_and(|unheard| unheard <= within)
 }
 
-/// The time since a member last answered this leader, or `None` if no answer is known. It is zero for this node itself.
+/// The time since a member last answered this leader, or `None` if no answer is known. It is zero for this
+/// node itself.
 pub fn unheard_for(metrics: &Metrics, node_id: NodeId) -> Option<Duration> {
     if node_id == metrics.id {
         return Some(Duration::ZERO);
@@ -90,8 +93,8 @@ pub fn unheard_for(metrics: &Metrics, node_id: NodeId) -> Option<Duration> {
     Some(Instant::elapsed(&**heard))
 }
 
-/// The last committed entry that the member `node_id` has acknowledged. It is `None` if this node is not the leader, or knows of
-/// no such entry.
+/// The last committed entry that the member `node_id` has acknowledged. It is `None` if this node is not the
+/// leader, or knows of no such entry.
 pub fn acknowledged_by(metrics: &Metrics, node_id: NodeId) -> Option<LogId> {
     let acknowledged = (*metrics.replication.as_ref()?.get(&node_id)?)?;
     let committed = metrics.local_committed?;
@@ -103,13 +106,14 @@ pub fn is_initialized(metrics: &Metrics) -> bool {
     voters(metrics).next().is_some()
 }
 
-/// The voters. During a joint membership, a node that is both an old and a new voter appears twice. Unlike openraft's
-/// `voter_ids`, this allocates nothing.
+/// The voters. During a joint membership, a node that is both an old and a new voter appears twice. Unlike
+/// openraft's `voter_ids`, this allocates nothing.
 fn voters(metrics: &Metrics) -> impl Iterator<Item = NodeId> {
     metrics.membership_config.membership().get_joint_config().iter().flatten().copied()
 }
 
-/// The old and the new set of voters while the latest or the committed membership is joint. Otherwise the slice is empty.
+/// The old and the new set of voters while the latest or the committed membership is joint. Otherwise the
+/// slice is empty.
 pub fn joint_voters(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
     let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
     memberships
@@ -119,7 +123,8 @@ pub fn joint_voters(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
         .unwrap_or_default()
 }
 
-/// Describes the quorum of a joint membership with these sets of voters, for messages. Returns `None` if `sets` is empty.
+/// Describes the quorum of a joint membership with these sets of voters, for messages. Returns `None` if
+/// `sets` is empty.
 pub fn describe_joint(sets: &[BTreeSet<NodeId>]) -> Option<String> {
     let [old, new] = [sets.first()?, sets.last()?].map(|voters| format_ids(voters.iter().copied()));
     Some(format!(
@@ -137,14 +142,14 @@ pub fn role(metrics: &Metrics) -> Role {
     }
 }
 
-/// If this leader has lost its quorum, returns the time since a quorum last answered. The quorum counts as lost once that time
-/// exceeds `quorum_lost_after_ms`.
+/// If this leader has lost its quorum, returns the time since a quorum last answered. The quorum counts as
+/// lost once that time exceeds `quorum_lost_after_ms`.
 fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration> {
     if voters(metrics).all(|voter| voter == metrics.id) {
         return None;
     }
-    // Return `None` if no quorum has acknowledged this leader yet. A quorum has only just elected it, so the quorum does not
-    // count as lost.
+    // Return `None` if no quorum has acknowledged this leader yet. A quorum has only just elected it, so the
+    // quorum does not count as lost.
     let silent = Instant::elapsed(&**metrics.last_quorum_acked.as_ref()?);
     (silent > Duration::from_millis(timings.quorum_lost_after_ms())).then_some(silent)
 }

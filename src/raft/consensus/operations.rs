@@ -1,12 +1,13 @@
 //! The operations that change the membership, and the sequencer that runs them one at a time.
 //!
-//! On a real node, operations go through the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
+//! On a real node, operations go through the Raft actor, which owns the [`Sequencer`]. The simulation calls
+//! the sequencer directly.
 //!
 //! # Invariants
 //!
 //! - One operation runs at a time, and a second one is normally refused at once.
-//! - The exception is a caller's operation that arrives while an automatic one (`NoteAddresses` or `FinishJoint`) is running. It
-//!   waits for its turn.
+//! - The exception is a caller's operation that arrives while an automatic one (`NoteAddresses` or
+//!   `FinishJoint`) is running. It waits for its turn.
 //! - An operation that has begun continues even if its caller gives up.
 
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use tokio::sync::{Mutex, oneshot};
 use super::{membership, observe};
 use crate::RaftHandle;
 
-/// The error for a membership operation whose result did not arrive in time. The operation may still take effect.
+/// The error for a membership operation whose result did not arrive in time. The operation may still take
+/// effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the membership change timed out")]
 pub struct Unfinished;
@@ -54,8 +56,9 @@ pub type OperationResult = Result<MembershipChanged, ClusterError>;
 pub type OperationReply = oneshot::Sender<OperationResult>;
 
 impl Operation {
-    /// Whether this kind of operation is requested by a caller, as opposed to automatic. The leader starts the automatic kinds,
-    /// `NoteAddresses` and `FinishJoint`, by itself, and retries them until they succeed.
+    /// Whether this kind of operation is requested by a caller, as opposed to automatic. The leader starts
+    /// the automatic kinds, `NoteAddresses` and `FinishJoint`, by itself, and retries them until they
+    /// succeed.
     pub fn is_requested(&self) -> bool {
         !matches!(self, Self::NoteAddresses(_) | Self::FinishJoint)
     }
@@ -80,8 +83,8 @@ impl Operation {
 /// Runs membership operations one at a time.
 pub struct Sequencer {
     raft: RaftHandle,
-    /// Allows only one caller-requested operation at a time. Such an operation holds this lock both while it waits for `change`
-    /// and while it runs.
+    /// Allows only one caller-requested operation at a time. Such an operation holds this lock both while it
+    /// waits for `change` and while it runs.
     requested: Arc<Mutex<()>>,
     /// Held by the operation that is running, whether requested or automatic.
     change: Arc<Mutex<()>>,
@@ -95,8 +98,8 @@ impl Sequencer {
 
     /// Spawns a task that runs `operation` and sends its result to `reply`. This call does not wait.
     ///
-    /// If another operation is in progress, `reply` gets `ChangeInProgress` at once. The exception is the first operation that a
-    /// caller requests during an automatic one: it runs afterwards.
+    /// If another operation is in progress, `reply` gets `ChangeInProgress` at once. The exception is the
+    /// first operation that a caller requests during an automatic one: it runs afterwards.
     pub fn begin(&self, operation: Operation, reply: OperationReply) {
         let is_requested = operation.is_requested();
         let lock = if is_requested { &self.requested } else { &self.change };

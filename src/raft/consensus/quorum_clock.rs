@@ -3,12 +3,13 @@
 //! openraft tracks such a time too, but Aspen cannot use it, for two reasons:
 //!
 //! - openraft does not see the heartbeats that confirm a read (`read_quorum.rs`).
-//! - A new leader answers some of its own first append requests locally, without asking the voter (`voter_logs.rs`). openraft
-//!   counts those made-up replies as real.
+//! - A new leader answers some of its own first append requests locally, without asking the voter
+//!   (`voter_logs.rs`). openraft counts those made-up replies as real.
 //!
 //! # Invariants
 //!
-//! The recorded time is never later than the real confirmation, because it is taken before a request leaves this node.
+//! The recorded time is never later than the real confirmation, because it is taken before a request leaves
+//! this node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -25,7 +26,8 @@ pub struct QuorumClock {
     accepted: Mutex<BTreeMap<NodeId, Accepted>>,
 }
 
-/// The vote, send time and round trip of the latest request for which a peer accepted this node as its leader.
+/// The vote, send time and round trip of the latest request for which a peer accepted this node as its
+/// leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accepted {
     pub(super) vote: Vote,
@@ -38,8 +40,8 @@ pub(super) struct Accepted {
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
 impl QuorumClock {
-    /// The latest time at which a majority of the voters is known to have accepted this node as their leader. It is `None` if
-    /// this node is not the leader, or no majority has answered it yet.
+    /// The latest time at which a majority of the voters is known to have accepted this node as their leader.
+    /// It is `None` if this node is not the leader, or no majority has answered it yet.
     pub fn confirmed_at(&self, metrics: &Metrics) -> Option<Instant> {
         let now = Instant::now();
         let accepted = self.lock();
@@ -53,7 +55,8 @@ impl QuorumClock {
             let last = accepted.get(voter)?;
             (last.vote.leader_id() == metrics.vote.leader_id()).then_some(last.sent_at)
         };
-        // While the membership changes, both a majority of the old voters and a majority of the new voters are needed.
+        // While the membership changes, both a majority of the old voters and a majority of the new voters
+        // are needed.
         let majorities = metrics.membership_config.membership().get_joint_config().iter().map(|voters| {
             let mut times: Vec<Option<Instant>> = voters.iter().map(last_of).collect();
             times.sort_unstable();

@@ -1,14 +1,15 @@
-//! Asks voters whether they still accept this node as their leader, so that a linearizable read can trust this node's state.
+//! Asks voters whether they still accept this node as their leader, so that a linearizable read can trust
+//! this node's state.
 //!
-//! openraft's own confirmation sends a heartbeat to every voter. This module asks only as many voters as a majority needs, the
-//! fastest first. It asks further voters if an answer is late or a voter refuses.
+//! openraft's own confirmation sends a heartbeat to every voter. This module asks only as many voters as a
+//! majority needs, the fastest first. It asks further voters if an answer is late or a voter refuses.
 //!
 //! # Invariants
 //!
 //! - A voter counts only if it has accepted this node as leader, in this term, after the read began.
-//! - A leader asks only while its lease is valid, that is, while a majority has confirmed it recently. Each question is a
-//!   heartbeat, which keeps the voter from starting an election. So a leader that kept asking without a majority would prevent
-//!   its own replacement.
+//! - A leader asks only while its lease is valid, that is, while a majority has confirmed it recently. Each
+//!   question is a heartbeat, which keeps the voter from starting an election. So a leader that kept asking
+//!   without a majority would prevent its own replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -27,18 +28,20 @@ use tokio::time::Instant;
 
 use super::quorum_clock::QuorumClock;
 
-/// Margin in the time that a leader waits for the fastest voters to confirm its leadership for a read. It waits for twice the
-/// fastest voter's last round trip plus this margin, up to `ASK_ALL_AFTER_MAX`. Then it asks all other voters too.
+/// Margin in the time that a leader waits for the fastest voters to confirm its leadership for a read. It
+/// waits for twice the fastest voter's last round trip plus this margin, up to `ASK_ALL_AFTER_MAX`. Then it
+/// asks all other voters too.
 const ASK_ALL_MARGIN: Duration = Duration::from_millis(5);
 
-/// The longest time that a leadership confirmation waits for the fastest voters, before it asks all other voters too.
+/// The longest time that a leadership confirmation waits for the fastest voters, before it asks all other
+/// voters too.
 const ASK_ALL_AFTER_MAX: Duration = Duration::from_millis(100);
 
 /// Longest wait for one voter's answer. The read's own timeout usually expires first.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an unused network client stays in the pool before it is dropped. A pooled client's stream is thus still open,
-/// because the peer closes an idle stream only after twice this time.
+/// How long an unused network client stays in the pool before it is dropped. A pooled client's stream is thus
+/// still open, because the peer closes an idle stream only after twice this time.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// Sends a node a heartbeat under this leader's vote, and returns whether the node still accepts that leader.
@@ -52,8 +55,8 @@ pub struct ReadQuorum {
 }
 
 impl ReadQuorum {
-    /// Creates a `ReadQuorum` that will contact the voters through `network`. `network` must record their replies in `clock`,
-    /// which is used to pick the fastest voters.
+    /// Creates a `ReadQuorum` that will contact the voters through `network`. `network` must record their
+    /// replies in `clock`, which is used to pick the fastest voters.
     pub(crate) fn over<N>(network: N, clock: Arc<QuorumClock>) -> Self
     where
         N: RaftNetworkFactory<TypeConfig> + Clone,
@@ -63,9 +66,9 @@ impl ReadQuorum {
         Self { ask: Arc::new(ask), clock }
     }
 
-    /// Returns whether a majority of the voters still accepts this node as the leader under `vote`. It sends heartbeats to as
-    /// many voters as needed, the fastest first. `followers` are the nodes that have already confirmed, including this node, and
-    /// are not asked.
+    /// Returns whether a majority of the voters still accepts this node as the leader under `vote`. It sends
+    /// heartbeats to as many voters as needed, the fastest first. `followers` are the nodes that have already
+    /// confirmed, including this node, and are not asked.
     pub async fn confirm(
         &self,
         vote: Vote,
@@ -127,8 +130,8 @@ impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
     async fn ask(mut self, voter: NodeId, node: NodeInfo, vote: Vote) -> bool {
         let kept = {
             let mut idle = self.idle.lock().expect(UNPOISONED);
-            // Drop the expired clients of all nodes, and not only of the node that is asked now. A removed voter is never asked
-            // again, so its clients would otherwise stay forever.
+            // Drop the expired clients of all nodes, and not only of the node that is asked now. A removed
+            // voter is never asked again, so its clients would otherwise stay forever.
             idle.retain(|_, kept| {
                 kept.retain(|(_, used_at)| used_at.elapsed() < CLIENT_IDLE_TIMEOUT);
                 !kept.is_empty()
@@ -167,7 +170,8 @@ async fn follows(client: &mut impl NetStreamAppend<TypeConfig>, vote: Vote) -> b
 mod tests {
     use super::*;
 
-    /// Voters of whom some follow at once, some refuse, and the others never answer. Also tells who was asked.
+    /// Voters of whom some follow at once, some refuse, and the others never answer. Also tells who was
+    /// asked.
     fn read_quorum(follow: &'static [u64], refuse: &'static [u64]) -> (ReadQuorum, Arc<Mutex<Vec<u64>>>) {
         let asked = Arc::<Mutex<Vec<u64>>>::default();
         let ask = {

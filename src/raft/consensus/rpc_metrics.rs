@@ -52,7 +52,8 @@ impl Rpc {
 /// A network operation, which is counted as a success or a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// An attempt to connect to a peer. It succeeds when the peer's hello, the first message on a connection, arrives.
+    /// An attempt to connect to a peer. It succeeds when the peer's hello, the first message on a connection,
+    /// arrives.
     Dial,
     /// A request to a peer, which succeeds when the peer answers.
     Rpc(Rpc),
@@ -64,8 +65,8 @@ impl Traffic {
         self.counter(is_ok).increment(1);
     }
 
-    /// Returns a guard that counts this operation when the guard is ended or dropped. A guard that is just dropped, as when Raft
-    /// times out the request, counts a failure.
+    /// Returns a guard that counts this operation when the guard is ended or dropped. A guard that is just
+    /// dropped, as when Raft times out the request, counts a failure.
     pub fn begin(self) -> Attempt {
         Attempt { traffic: self, is_ok: false }
     }
@@ -77,7 +78,8 @@ impl Traffic {
         }
     }
 
-    /// Returns the Prometheus series, as `name{labels}`, that counts this operation's successes (if `is_ok`) or failures.
+    /// Returns the Prometheus series, as `name{labels}`, that counts this operation's successes (if `is_ok`)
+    /// or failures.
     pub fn series(self, is_ok: bool) -> String {
         let result = result(is_ok);
         match self {
@@ -96,8 +98,8 @@ impl Traffic {
         all.flat_map(|traffic| [(traffic, true), (traffic, false)])
     }
 
-    /// Looks up the counter of this operation's successes or failures. A caller that counts often should keep the counter, to
-    /// avoid the lookup.
+    /// Looks up the counter of this operation's successes or failures. A caller that counts often should keep
+    /// the counter, to avoid the lookup.
     pub fn counter(self, is_ok: bool) -> Counter {
         let result = result(is_ok);
         match self {

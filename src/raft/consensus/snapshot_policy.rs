@@ -1,20 +1,22 @@
-//! Decides when a snapshot is made and how far the log is purged. It replaces openraft's own policy, which can only count entries.
+//! Decides when a snapshot is made and how far the log is purged. It replaces openraft's own policy, which
+//! can only count entries.
 //!
-//! A snapshot is made after `raft.snapshot_every_entries` entries or `raft.snapshot_every_bytes` bytes. The entry count is
-//! scaled up for a large state, because a member that needs purged entries must be sent the whole state. A snapshot is also made
-//! after a large state file has shrunk by more than half, to free the disk space of the old snapshot and the log too.
+//! A snapshot is made after `raft.snapshot_every_entries` entries or `raft.snapshot_every_bytes` bytes. The
+//! entry count is scaled up for a large state, because a member that needs purged entries must be sent the
+//! whole state. A snapshot is also made after a large state file has shrunk by more than half, to free the
+//! disk space of the old snapshot and the log too.
 //!
-//! With three or more voters, a snapshot is only a checkpoint of the state, and copies nothing. With fewer voters, it is a full
-//! copy of the state, which the `repair` command needs. A copy is expensive, so it normally waits until the log is about as
-//! large as the previous copy.
+//! With three or more voters, a snapshot is only a checkpoint of the state, and copies nothing. With fewer
+//! voters, it is a full copy of the state, which the `repair` command needs. A copy is expensive, so it
+//! normally waits until the log is about as large as the previous copy.
 //!
-//! A leader defers snapshots while a member catches up. The snapshot being sent to that member then stays current, and the
-//! entries after it are still in the log when the transfer ends.
+//! A leader defers snapshots while a member catches up. The snapshot being sent to that member then stays
+//! current, and the entries after it are still in the log when the transfer ends.
 //!
 //! # Invariants
 //!
-//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are not counted. So
-//! until the first snapshot after a start, the log may exceed its limit by that amount.
+//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are
+//! not counted. So until the first snapshot after a start, the log may exceed its limit by that amount.
 
 use std::time::Duration;
 
@@ -29,29 +31,30 @@ use super::observe::{self, Metrics};
 use super::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use crate::RaftHandle;
 
-/// The default number of bytes of applied requests after which a snapshot is made. This limits the size of the log, which a node
-/// checks at each start, and which a leader sends to followers that were offline.
+/// The default number of bytes of applied requests after which a snapshot is made. This limits the size of
+/// the log, which a node checks at each start, and which a leader sends to followers that were offline.
 pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 
-/// The approximate limit on the bytes of log entries that are kept after a snapshot has covered them. These entries let a
-/// follower that was briefly offline catch up from the log, without a snapshot.
+/// The approximate limit on the bytes of log entries that are kept after a snapshot has covered them. These
+/// entries let a follower that was briefly offline catch up from the log, without a snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Scales the number of entries between snapshots with the size of the state. If the state's file is N times this size, the
-/// configured number of entries is multiplied by N, up to `ENTRIES_FACTOR_MAX`.
+/// Scales the number of entries between snapshots with the size of the state. If the state's file is N times
+/// this size, the configured number of entries is multiplied by N, up to `ENTRIES_FACTOR_MAX`.
 const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 
-/// The largest factor by which a large state multiplies the configured number of entries between snapshots. It is limited
-/// because a node reads its whole log at startup.
+/// The largest factor by which a large state multiplies the configured number of entries between snapshots.
+/// It is limited because a node reads its whole log at startup.
 const ENTRIES_FACTOR_MAX: u64 = 10;
 
-/// While a member catches up, the leader defers its next snapshot until the log has grown by an extra amount: at most this many
-/// times the size of the state file. That lets the member finish if new writes take at most two thirds of the bandwidth to it.
+/// While a member catches up, the leader defers its next snapshot until the log has grown by an extra amount:
+/// at most this many times the size of the state file. That lets the member finish if new writes take at most
+/// two thirds of the bandwidth to it.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
-/// A deferred snapshot is made anyway once this many entries have been applied since the last one, unless `every_entries` is
-/// higher. A snapshot is deferred, for example, for a member that is catching up. The limit is needed because the log's
-/// in-memory index grows with each entry.
+/// A deferred snapshot is made anyway once this many entries have been applied since the last one, unless
+/// `every_entries` is higher. A snapshot is deferred, for example, for a member that is catching up. The
+/// limit is needed because the log's in-memory index grows with each entry.
 const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 
 /// The pause between two checks of whether to make a snapshot or purge the log.
@@ -107,8 +110,8 @@ pub fn keep_bounded(
     })
 }
 
-/// Makes a snapshot that includes the log up to `index`, and returns the snapshot's last index. This function has no timeout, so
-/// the caller must set one.
+/// Makes a snapshot that includes the log up to `index`, and returns the snapshot's last index. This function
+/// has no timeout, so the caller must set one.
 ///
 /// # Errors
 /// Raft has stopped.
@@ -132,24 +135,24 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
     configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
-/// Returns how many bytes must be logged before another full copy of the state is worth its cost. That is the previous copy's
-/// size, `copy_bytes`, minus `STATE_STEP_BYTES`, so it is zero for a small state.
+/// Returns how many bytes must be logged before another full copy of the state is worth its cost. That is the
+/// previous copy's size, `copy_bytes`, minus `STATE_STEP_BYTES`, so it is zero for a small state.
 ///
-/// It is also zero if disk space is short. Otherwise the growing log could take the space that the next copy needs, and that
-/// copy may be twice as large as the previous one.
+/// It is also zero if disk space is short. Otherwise the growing log could take the space that the next copy
+/// needs, and that copy may be twice as large as the previous one.
 fn log_min_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
     copy_bytes.filter(|bytes| spare_disk_bytes / 3 >= *bytes).unwrap_or(0).saturating_sub(STATE_STEP_BYTES)
 }
 
-/// Returns by how many bytes the log may exceed its limit while a snapshot is deferred for a member that is catching up. Used if
-/// snapshots are full copies of the state. Returns `None` if the snapshot must not be deferred, because the disk might later
-/// lack the space for that copy.
+/// Returns by how many bytes the log may exceed its limit while a snapshot is deferred for a member that is
+/// catching up. Used if snapshots are full copies of the state. Returns `None` if the snapshot must not be
+/// deferred, because the disk might later lack the space for that copy.
 fn catch_up_bytes(state_bytes: u64, spare_disk_bytes: u64) -> Option<u64> {
     (spare_disk_bytes >= 2 * state_bytes.max(STATE_STEP_BYTES)).then_some(CATCH_UP_LOG_FACTOR * state_bytes)
 }
 
-/// The state machine's progress at one moment: the total request bytes applied since this process started, and the last applied
-/// log index.
+/// The state machine's progress at one moment: the total request bytes applied since this process started,
+/// and the last applied log index.
 #[derive(Clone, Copy, Debug, Default)]
 struct Applied {
     bytes: u64,
@@ -163,30 +166,31 @@ enum Need {
     Purge { upto: u64 },
 }
 
-/// Decides at each check whether to make a snapshot or purge the log. It holds the log's size limits, and the progress that
-/// earlier checks have seen.
+/// Decides at each check whether to make a snapshot or purge the log. It holds the log's size limits, and the
+/// progress that earlier checks have seen.
 struct LogBounds {
     every_entries: u64,
     every_bytes: u64,
-    /// While a snapshot is deferred for a member that is catching up, how many bytes beyond `every_bytes` may be logged.
-    /// Otherwise `None`.
+    /// While a snapshot is deferred for a member that is catching up, how many bytes beyond `every_bytes` may
+    /// be logged. Otherwise `None`.
     deferred_by_bytes: Option<u64>,
-    /// The minimum bytes to log between two snapshots, even if `every_entries` or `every_bytes` is reached earlier. It keeps
-    /// expensive full copies of the state rare.
+    /// The minimum bytes to log between two snapshots, even if `every_entries` or `every_bytes` is reached
+    /// earlier. It keeps expensive full copies of the state rare.
     log_min_bytes: u64,
-    /// Whether a new snapshot is needed because the current one is only a checkpoint, but must be a full copy of the state. The
-    /// `repair` command needs such a copy in a cluster with fewer than three voters. This case arises after voters were removed.
+    /// Whether a new snapshot is needed because the current one is only a checkpoint, but must be a full copy
+    /// of the state. The `repair` command needs such a copy in a cluster with fewer than three voters. This
+    /// case arises after voters were removed.
     lacks_copy: bool,
     /// The applied bytes and index when this process first checked the log's size.
     began: Option<Applied>,
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
     asked_at: Option<u64>,
-    /// The applied index at which the state's file last shrank to less than half its size. A snapshot is due until one covers
-    /// this index.
+    /// The applied index at which the state's file last shrank to less than half its size. A snapshot is due
+    /// until one covers this index.
     shrunk_at: Option<u64>,
-    /// The point from which bytes are counted towards the next snapshot: the applied bytes and index when a snapshot was last
-    /// requested, or when a check last saw a new snapshot.
+    /// The point from which bytes are counted towards the next snapshot: the applied bytes and index when a
+    /// snapshot was last requested, or when a check last saw a new snapshot.
     since: Applied,
     /// The applied bytes and index when a check last saw a new snapshot.
     at_last_snapshot: Option<Applied>,
@@ -213,11 +217,11 @@ impl LogBounds {
         let is_first_check = self.began.is_none();
         let began = *self.began.get_or_insert(Applied { index: now.index.or(Some(0)), ..now });
         if snapshot != self.snapshot {
-            // A new snapshot has appeared. Clear `asked_at`, because openraft ignored any snapshot requests while it built this
-            // one, so none is pending.
+            // A new snapshot has appeared. Clear `asked_at`, because openraft ignored any snapshot requests
+            // while it built this one, so none is pending.
             (self.snapshot, self.asked_at) = (snapshot, None);
-            // On the first check, request a purge even if the entry size is unknown. openraft does not purge the entries covered
-            // by the checkpoint that it finds at startup.
+            // On the first check, request a purge even if the entry size is unknown. openraft does not purge
+            // the entries covered by the checkpoint that it finds at startup.
             let at_start = is_first_check.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
             let kept = kept_entries(self.at_last_snapshot.unwrap_or(began), now).or(at_start);
             self.since = now;
@@ -231,8 +235,8 @@ impl LogBounds {
         let is_due = match self.deferred_by_bytes {
             None if covered < self.shrunk_at || self.lacks_copy && self.asked_at.is_none() => true,
             None => {
-                // `bytes` omits the entries that were applied before this process started. So also estimate the bytes since the
-                // last snapshot from the entry count and the average entry size.
+                // `bytes` omits the entries that were applied before this process started. So also estimate
+                // the bytes since the last snapshot from the entry count and the average entry size.
                 let estimate = entries.saturating_mul(entry_bytes(began, now).unwrap_or(0));
                 let is_log_long_enough =
                     bytes.max(estimate) >= self.log_min_bytes || entries >= DEFERRED_MAX_ENTRIES;
@@ -244,8 +248,8 @@ impl LogBounds {
             }
         };
         if is_due {
-            // Reset the counts, so that this snapshot is requested only once. If it fails, the next request comes when the log
-            // has grown by the same amount again.
+            // Reset the counts, so that this snapshot is requested only once. If it fails, the next request
+            // comes when the log has grown by the same amount again.
             (self.since, self.asked_at) = (now, now.index);
             return Some(Need::Snapshot);
         }
@@ -256,8 +260,8 @@ impl LogBounds {
 /// Returns how many entries to keep in the log after a snapshot has covered them. That is as many as fit into
 /// `LOG_KEPT_BEHIND_SNAPSHOT_BYTES`, at the average entry size between `from` and `to`.
 ///
-/// Returns `None` if that average is unknown, or if openraft's own purge, which keeps `LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES`,
-/// already removes enough.
+/// Returns `None` if that average is unknown, or if openraft's own purge, which keeps
+/// `LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES`, already removes enough.
 fn kept_entries(from: Applied, to: Applied) -> Option<u64> {
     let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes(from, to)?)?;
     (kept < LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES).then_some(kept)

@@ -1,8 +1,9 @@
 //! Tracks how stale this node's applied state may be, for reads that do not ask the leader.
 //!
-//! A confirmation is a moment at which a majority of the voters still follows the leader. At that moment, the leader's log holds
-//! every write that any client has seen. This node learns the time and a log index for each confirmation. Once it has applied
-//! that index, its state has every write that was acknowledged before that time. All times are on this node's own clock.
+//! A confirmation is a moment at which a majority of the voters still follows the leader. At that moment, the
+//! leader's log holds every write that any client has seen. This node learns the time and a log index for
+//! each confirmation. Once it has applied that index, its state has every write that was acknowledged before
+//! that time. All times are on this node's own clock.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,8 @@ use std::time::{Duration, Instant};
 pub(super) struct Staleness {
     /// The applied state holds every write that was acknowledged before this moment.
     fresh_at: Option<Instant>,
-    /// The oldest pending confirmation, as a log index and the time at which a majority confirmed the leader. Once this node has
-    /// applied that index, `fresh_at` advances to that time.
+    /// The oldest pending confirmation, as a log index and the time at which a majority confirmed the leader.
+    /// Once this node has applied that index, `fresh_at` advances to that time.
     pending: Option<(u64, Instant)>,
     /// The latest known time at which a majority of the voters still followed the leader.
     confirmed_at: Option<Instant>,

@@ -2,11 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - A restarted leader waits like any other voter. With `enable_leader_restore`, it would campaign at once. That would skip
-//!   both the pre-vote and the check that its data directory was not rolled back.
+//! - A restarted leader waits like any other voter. With `enable_leader_restore`, it would campaign at once.
+//!   That would skip both the pre-vote and the check that its data directory was not rolled back.
 //! - Pre-vote is on, so that a node which was cut off cannot unseat a leader when it comes back.
-//! - A leader that gets no answer from a majority stops its heartbeats (`check_quorum.rs`). The nodes that could still hear it
-//!   then elect another leader.
+//! - A leader that gets no answer from a majority stops its heartbeats (`check_quorum.rs`). The nodes that
+//!   could still hear it then elect another leader.
 
 use std::sync::Arc;
 
@@ -28,11 +28,12 @@ use super::timed_log::TimedLog;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
-/// The default number of applied log entries between two snapshots. `snapshot_policy.rs` scales it up for a large state.
+/// The default number of applied log entries between two snapshots. `snapshot_policy.rs` scales it up for a
+/// large state.
 pub const SNAPSHOT_EVERY_ENTRIES: u64 = 20_000;
 
-/// How many log entries are kept even though a snapshot covers them. A follower that was briefly away can then catch up from the
-/// log, without a snapshot. Fewer are kept if the entries are large.
+/// How many log entries are kept even though a snapshot covers them. A follower that was briefly away can
+/// then catch up from the log, without a snapshot. Fewer are kept if the entries are large.
 pub const LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES: u64 = 5_000;
 
 /// openraft considers a new learner caught up if it is at most this many entries behind the leader.
@@ -43,22 +44,25 @@ pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 
 /// The capacity of openraft's command channel to the state machine.
 ///
-/// A full channel would block Raft, so the capacity is set too high to be reached. Each command holds at least one entry, and
-/// leaders and followers stop accepting entries long before this many are unapplied. Unused capacity takes no memory.
+/// A full channel would block Raft, so the capacity is set too high to be reached. Each command holds at
+/// least one entry, and leaders and followers stop accepting entries long before this many are unapplied.
+/// Unused capacity takes no memory.
 const STATE_MACHINE_COMMANDS_MAX_COUNT: u64 = 4 * UNAPPLIED_MAX_ENTRIES;
 
 /// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
 
-/// The default election timeout, as (minimum, maximum). After hearing from the leader, a voter does not vote for another node
-/// until the maximum has passed. With a heartbeat every 200 ms, a leader therefore survives a stall of 600 ms.
+/// The default election timeout, as (minimum, maximum). After hearing from the leader, a voter does not vote
+/// for another node until the maximum has passed. With a heartbeat every 200 ms, a leader therefore survives
+/// a stall of 600 ms.
 pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
 
 /// Heartbeat interval for links with longer round trips, or with pauses of seconds.
 pub const HEARTBEAT_WAN_INTERVAL_MS: u64 = 500;
 
-/// The election timeout for links over relays and between sites, as (minimum, maximum). A connection delivers nothing for about
-/// two seconds when it switches to another network path, and the leader must survive that pause.
+/// The election timeout for links over relays and between sites, as (minimum, maximum). A connection delivers
+/// nothing for about two seconds when it switches to another network path, and the leader must survive that
+/// pause.
 pub const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (2_500, 5_000);
 
 const _: () = assert!(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES < SNAPSHOT_EVERY_ENTRIES);
@@ -74,8 +78,9 @@ pub struct RaftSettings {
     pub node_id: NodeId,
     /// The heartbeat interval and the election timeouts.
     pub timings: RaftTimings,
-    /// How long a follower has to answer a heartbeat. openraft uses a single setting as both this timeout and its heartbeat
-    /// interval. So Aspen turns off openraft's periodic heartbeats, and triggers heartbeats itself.
+    /// How long a follower has to answer a heartbeat. openraft uses a single setting as both this timeout and
+    /// its heartbeat interval. So Aspen turns off openraft's periodic heartbeats, and triggers heartbeats
+    /// itself.
     pub heartbeat_timeout_ms: u64,
     /// A snapshot is taken each time this many log entries have been applied.
     pub snapshot_every_entries: u64,
@@ -83,8 +88,8 @@ pub struct RaftSettings {
     pub log_kept_entries: u64,
     /// A new learner counts as caught up if it is at most this many entries behind the leader.
     pub replication_lag_max_entries: u64,
-    /// If true, the node starts with elections disabled. Its [`Guard`](crate::guard::Guard), which checks for a rolled-back data
-    /// directory, decides when to enable them.
+    /// If true, the node starts with elections disabled. Its [`Guard`](crate::guard::Guard), which checks for
+    /// a rolled-back data directory, decides when to enable them.
     pub is_guarded: bool,
 }
 
@@ -118,8 +123,8 @@ pub enum RaftStartError {
 pub struct Started {
     /// The handle of openraft.
     pub raft: RaftHandle,
-    /// This node's consensus state besides openraft's own: its contact with the leader, the progress of elections, and how stale
-    /// its applied state may be.
+    /// This node's consensus state besides openraft's own: its contact with the leader, the progress of
+    /// elections, and how stale its applied state may be.
     pub consensus: Arc<ConsensusState>,
     /// Confirms the node's leadership for linearizable reads.
     pub read_quorum: ReadQuorum,
@@ -154,8 +159,8 @@ where
     };
     network.observe(&raft);
     tokio::spawn(consensus.clone().follow_roles(&raft, network.forget_removed()));
-    // Wait until Raft's task has run once. Until then, Raft's metrics show an empty log, and a caller would wrongly conclude
-    // that this node is new or has nothing to recover.
+    // Wait until Raft's task has run once. Until then, Raft's metrics show an empty log, and a caller would
+    // wrongly conclude that this node is new or has nothing to recover.
     raft.with_raft_state(|_| ()).await?;
     Ok(Started { raft, consensus, read_quorum })
 }

@@ -1,4 +1,5 @@
-//! The consensus state that a node keeps beside openraft's own, and shares between its network, timers and services.
+//! The consensus state that a node keeps beside openraft's own, and shares between its network, timers and
+//! services.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -28,21 +29,22 @@ pub type Roles = RaftServerMetrics<TypeConfig>;
 /// Drops what is remembered about the nodes that a membership does not include.
 pub(super) type ForgetRemoved = Box<dyn Fn(&StoredMembership) + Send>;
 
-/// This node's consensus state besides openraft's own: when it last heard a leader, how stale its applied state may be, and the
-/// progress of elections. On a leader, it also tracks contact with the majority and commit notifications.
+/// This node's consensus state besides openraft's own: when it last heard a leader, how stale its applied
+/// state may be, and the progress of elections. On a leader, it also tracks contact with the majority and
+/// commit notifications.
 #[derive(Debug, Default)]
 pub struct ConsensusState {
     /// Tracks when a majority of the voters last acknowledged this node as the leader.
     pub quorum: Arc<QuorumClock>,
-    /// Tells followers about new commits while this node leads. It delays these notifications, so that they can go out with the
-    /// next entries.
+    /// Tells followers about new commits while this node leads. It delays these notifications, so that they
+    /// can go out with the next entries.
     pub commit_notifier: Arc<CommitNotify>,
     /// Tracks the election or the leadership transfer in which this node currently takes part.
     pub elections: Arc<Elections>,
     /// Decides whether this node may start an election.
     pub gate: ElectionGate,
-    /// The last log entry that this leader has announced to its followers as flushed to its own disk. The followers may commit
-    /// up to that entry before the leader does.
+    /// The last log entry that this leader has announced to its followers as flushed to its own disk. The
+    /// followers may commit up to that entry before the leader does.
     pub announced: Announced,
     heard: Mutex<Heard>,
     /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
@@ -57,14 +59,14 @@ struct Heard {
     /// The term and the ID of the newest leader from which a message has arrived.
     leader: Option<(u64, NodeId)>,
     gaps: HeartbeatGaps,
-    /// The leader's latest report of each member's progress, with its reference time. The report gives times as ages, counted
-    /// back from that reference time.
+    /// The leader's latest report of each member's progress, with its reference time. The report gives times
+    /// as ages, counted back from that reference time.
     members: Option<(Instant, Vec<MemberProgress>)>,
-    /// When this node last received a heartbeat that carried a `LeaderView` (the leader's last confirmation by a majority, and
-    /// the members' progress).
+    /// When this node last received a heartbeat that carried a `LeaderView` (the leader's last confirmation
+    /// by a majority, and the members' progress).
     carried_at: Option<Instant>,
-    /// The report that this node attaches to its heartbeats while it leads: when a majority last confirmed it, and each member's
-    /// progress.
+    /// The report that this node attaches to its heartbeats while it leads: when a majority last confirmed
+    /// it, and each member's progress.
     offered: Option<OwnView>,
 }
 
@@ -85,8 +87,8 @@ impl ConsensusState {
         })
     }
 
-    /// Records when a leader's append request arrived, and which leader sent it. `vote` is this node's current vote; a request
-    /// with an older vote is ignored.
+    /// Records when a leader's append request arrived, and which leader sent it. `vote` is this node's
+    /// current vote; a request with an older vote is ignored.
     pub fn note(&self, request: &AppendEntriesRequest<TypeConfig>, vote: &Vote) {
         // Ignore the request of a deposed leader, which may not know yet that it is deposed.
         if request.vote < *vote {
@@ -105,16 +107,18 @@ impl ConsensusState {
         }
     }
 
-    /// Records that a majority confirmed the leader at `moment`. Once this node has applied the log up to `index`, its state
-    /// holds every write that was acknowledged before `moment`. `applied_index` is how far it has applied now.
+    /// Records that a majority confirmed the leader at `moment`. Once this node has applied the log up to
+    /// `index`, its state holds every write that was acknowledged before `moment`. `applied_index` is how far
+    /// it has applied now.
     pub fn confirmed(&self, index: u64, moment: Instant, applied_index: Option<u64>) {
         self.lock().staleness.confirmed(index, moment, applied_index);
     }
 
     /// Stores a report from the leader: when a majority last confirmed it, and each member's progress.
     ///
-    /// `view` gives times as ages, which this node subtracts from `origin`. `origin` must not be later than the moment at which
-    /// the leader measured the ages. Otherwise this node's state would look fresher than it is.
+    /// `view` gives times as ages, which this node subtracts from `origin`. `origin` must not be later than
+    /// the moment at which the leader measured the ages. Otherwise this node's state would look fresher than
+    /// it is.
     pub fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
@@ -136,24 +140,24 @@ impl ConsensusState {
         self.lock().offered = Some(view);
     }
 
-    /// Returns the report that this leader should attach to `heartbeat`, if any: when a majority last confirmed it, and each
-    /// member's progress.
+    /// Returns the report that this leader should attach to `heartbeat`, if any: when a majority last
+    /// confirmed it, and each member's progress.
     ///
-    /// The report gives times as ages, counted back from `answered_at`. That is when the reply to the previous heartbeat on the
-    /// same stream arrived.
+    /// The report gives times as ages, counted back from `answered_at`. That is when the reply to the
+    /// previous heartbeat on the same stream arrived.
     pub fn view_for(
         &self,
         heartbeat: &AppendEntriesRequest<TypeConfig>,
         answered_at: Instant,
     ) -> Option<LeaderView> {
-        // A heartbeat without a commit index only confirms the leadership for a read. Such heartbeats are frequent, so attach no
-        // report to them.
+        // A heartbeat without a commit index only confirms the leadership for a read. Such heartbeats are
+        // frequent, so attach no report to them.
         heartbeat.leader_commit?;
         Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
     }
 
-    /// Stores a `LeaderView` that arrived with a heartbeat, unless its sender is not the newest known leader. The view tells
-    /// when a majority last confirmed the leader, and each member's progress.
+    /// Stores a `LeaderView` that arrived with a heartbeat, unless its sender is not the newest known leader.
+    /// The view tells when a majority last confirmed the leader, and each member's progress.
     ///
     /// `vote` is the sender's vote. `previous_at` is when the previous heartbeat on the same stream arrived.
     pub fn note_carried(
@@ -172,14 +176,14 @@ impl ConsensusState {
         }
     }
 
-    /// The time since a heartbeat last carried a `LeaderView` (the leader's last confirmation by a majority, and the members'
-    /// progress), or `None` if no heartbeat has.
+    /// The time since a heartbeat last carried a `LeaderView` (the leader's last confirmation by a majority,
+    /// and the members' progress), or `None` if no heartbeat has.
     pub fn last_carried(&self) -> Option<Duration> {
         self.lock().carried_at.map(|at| at.elapsed())
     }
 
-    /// Records that `leader` has sent a message as the leader of `term`. If it is newer than every leader heard before, this
-    /// wakes the tasks that wait on `roles_changed`.
+    /// Records that `leader` has sent a message as the leader of `term`. If it is newer than every leader
+    /// heard before, this wakes the tasks that wait on `roles_changed`.
     pub fn heard_leader(&self, term: u64, leader: NodeId) {
         let sender = Some((term, leader));
         let mut heard = self.lock();
@@ -190,17 +194,21 @@ impl ConsensusState {
         }
     }
 
-    /// Returns the newest leader that has sent this node a message, if that leader's term is later than `term`.
+    /// Returns the newest leader that has sent this node a message, if that leader's term is later than
+    /// `term`.
     ///
-    /// Raft's metrics show a new leader only after Raft has saved the new term to disk. This method also works while the disk hangs.
+    /// Raft's metrics show a new leader only after Raft has saved the new term to disk. This method also
+    /// works while the disk hangs.
     pub fn leader_after(&self, term: u64) -> Option<NodeId> {
         self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
     }
 
-    /// Waits until `find` returns `Some` for Raft's current vote, role, leader and members, and returns that value.
+    /// Waits until `find` returns `Some` for Raft's current vote, role, leader and members, and returns that
+    /// value.
     ///
-    /// Unlike a wait on Raft's metrics, this wakes only for elections and membership changes, and keeps waiting after Raft
-    /// stops. `find` must be quick, because Raft cannot update its metrics while `find` runs.
+    /// Unlike a wait on Raft's metrics, this wakes only for elections and membership changes, and keeps
+    /// waiting after Raft stops. `find` must be quick, because Raft cannot update its metrics while `find`
+    /// runs.
     pub async fn await_roles<T>(&self, raft: &RaftHandle, find: impl Fn(&Roles) -> Option<T>) -> T {
         let server_metrics = raft.server_metrics();
         loop {
@@ -227,8 +235,8 @@ impl ConsensusState {
         let mut logged = None;
         loop {
             let new_leader = move |roles: &Roles| {
-                // After a restart, a former leader's stored vote still names it as the leader, although it does not lead. So
-                // check this node's role too.
+                // After a restart, a former leader's stored vote still names it as the leader, although it
+                // does not lead. So check this node's role too.
                 let leads = |leader: &NodeId| *leader != roles.id || roles.state == ServerState::Leader;
                 let current = (roles.current_leader.filter(leads)?, roles.vote.leader_id().term);
                 (logged != Some(current)).then_some(current)
@@ -241,9 +249,9 @@ impl ConsensusState {
         }
     }
 
-    /// Notifies `roles_changed` whenever Raft's vote, role, leader or members change, until Raft ends. `await_roles` cannot wait
-    /// on openraft's server metrics directly: they include the time of the leader's last message, and so would wake each caller
-    /// for every append.
+    /// Notifies `roles_changed` whenever Raft's vote, role, leader or members change, until Raft ends.
+    /// `await_roles` cannot wait on openraft's server metrics directly: they include the time of the leader's
+    /// last message, and so would wake each caller for every append.
     ///
     /// Each change also calls `forget_removed` with the current membership.
     pub(super) fn follow_roles(
@@ -266,16 +274,17 @@ impl ConsensusState {
         }
     }
 
-    /// Returns the time as of which the applied state is known to be current: the state holds every write that was acknowledged
-    /// before that time. Returns `None` if no such time is known yet.
+    /// Returns the time as of which the applied state is known to be current: the state holds every write
+    /// that was acknowledged before that time. Returns `None` if no such time is known yet.
     pub fn fresh_at(&self, applied_index: Option<u64>) -> Option<Instant> {
         self.lock().staleness.fresh_at(applied_index)
     }
 
     /// Returns how far this node's applied state lags behind the leader, as a duration.
     ///
-    /// The lag starts when the state was last known to be current, and ends when a majority last confirmed the leader. It is
-    /// zero if this node has applied all entries that the leader had reported with those confirmations.
+    /// The lag starts when the state was last known to be current, and ends when a majority last confirmed
+    /// the leader. It is zero if this node has applied all entries that the leader had reported with those
+    /// confirmations.
     pub fn lag(&self, applied_index: Option<u64>) -> Duration {
         self.lock().staleness.lag(applied_index)
     }
@@ -295,8 +304,8 @@ impl ConsensusState {
         self.lock().heard_at.map(|at| at.elapsed())
     }
 
-    /// Returns the longest recent gap between two consecutive messages from the same leader. Returns `None` until this node has
-    /// watched such messages for at least `observed_for`.
+    /// Returns the longest recent gap between two consecutive messages from the same leader. Returns `None`
+    /// until this node has watched such messages for at least `observed_for`.
     pub fn longest_gap(&self, observed_for: Duration) -> Option<Duration> {
         let heard = self.lock();
         (heard.gaps.observed() >= observed_for).then(|| heard.gaps.longest())

@@ -1,5 +1,5 @@
-//! Wraps Raft's log store to measure how long it takes to save a vote. The wrapper reports each saved vote and that duration to
-//! [`Elections`] before Raft continues.
+//! Wraps Raft's log store to measure how long it takes to save a vote. The wrapper reports each saved vote
+//! and that duration to [`Elections`] before Raft continues.
 
 use std::io;
 use std::sync::Arc;

@@ -2,23 +2,24 @@
 
 use std::time::Duration;
 
-/// The longest fsync that Raft is designed to tolerate. Up to this duration, elections still succeed and a leader stays in
-/// office, whichever `RaftTimings` are configured.
+/// The longest fsync that Raft is designed to tolerate. Up to this duration, elections still succeed and a
+/// leader stays in office, whichever `RaftTimings` are configured.
 pub(crate) const SYNC_TOLERATED: Duration = Duration::from_secs(2);
 
-/// Raft's heartbeat interval and timeouts, in milliseconds. They must suit the latency of the network between the nodes.
+/// Raft's heartbeat interval and timeouts, in milliseconds. They must suit the latency of the network between
+/// the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimings {
     /// The time between two heartbeats of a leader.
     pub heartbeat_interval_ms: u64,
     /// The lower end of the range from which openraft picks its random election timeout.
     pub election_timeout_min_ms: u64,
-    /// The upper end of the election timeout range, which is also the leader's lease. After hearing from the leader, a voter
-    /// does not vote for another node for this long.
+    /// The upper end of the election timeout range, which is also the leader's lease. After hearing from the
+    /// leader, a voter does not vote for another node for this long.
     pub election_timeout_max_ms: u64,
-    /// If set, the cluster version (which enables a release's new features) is raised this long after the most recent start of
-    /// any member. If `None`, it is raised at the end of the downgrade window: the time after an upgrade in which members can
-    /// still return to the older release.
+    /// If set, the cluster version (which enables a release's new features) is raised this long after the
+    /// most recent start of any member. If `None`, it is raised at the end of the downgrade window: the time
+    /// after an upgrade in which members can still return to the older release.
     pub version_raised_after_ms: Option<u64>,
 }
 
@@ -48,8 +49,8 @@ pub struct LinkTimeouts {
     pub connect: Duration,
     /// The timeout for the reply to a short request, such as a heartbeat.
     pub rpc: Duration,
-    /// The timeout for the next reply on a stream of appends, or for the next chunk of a snapshot. It is long enough to include
-    /// an fsync.
+    /// The timeout for the next reply on a stream of appends, or for the next chunk of a snapshot. It is long
+    /// enough to include an fsync.
     pub stall: Duration,
 }
 

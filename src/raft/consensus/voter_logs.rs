@@ -1,15 +1,17 @@
 //! Uses vote replies to tell a new leader where each voter's log ends, which saves a round trip and a search.
 //!
-//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's entries. If the voter
-//! lacks some, openraft expects a conflict reply with a hint about where the voter's log ends. Without the hint, openraft begins
-//! a binary search.
+//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's
+//! entries. If the voter lacks some, openraft expects a conflict reply with a hint about where the voter's
+//! log ends. Without the hint, openraft begins a binary search.
 //!
-//! Aspen's append reply has no field for that hint, but its vote reply names the voter's last entry. So if that entry shows that
-//! the probe would fail, this module returns the conflict and the hint locally, without sending the probe.
+//! Aspen's append reply has no field for that hint, but its vote reply names the voter's last entry. So if
+//! that entry shows that the probe would fail, this module returns the conflict and the hint locally, without
+//! sending the probe.
 //!
 //! # Invariants
 //!
-//! - This module only ever answers with a conflict. Every acknowledgement that counts towards a commit comes from the voter itself.
+//! - This module only ever answers with a conflict. Every acknowledgement that counts towards a commit comes
+//!   from the voter itself.
 //! - This module answers only a leader's first append to a voter, because the voter's log changes after that.
 
 use std::collections::BTreeMap;
@@ -19,8 +21,8 @@ use aspen_model::NodeId;
 use aspen_store::types::{LogId, TypeConfig, Vote};
 use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 
-/// Records where each voter's log ended when it voted for this node. Maps the voter's ID to the granted vote and the voter's
-/// last log ID.
+/// Records where each voter's log ended when it voted for this node. Maps the voter's ID to the granted vote
+/// and the voter's last log ID.
 #[derive(Debug, Default)]
 pub(super) struct VoterLogs(Mutex<BTreeMap<NodeId, (Vote, LogId)>>);
 
@@ -35,8 +37,8 @@ impl VoterLogs {
     }
 }
 
-/// Lets one voter's network client record where that voter's log ends, and predict from that whether the leader's first append
-/// will conflict.
+/// Lets one voter's network client record where that voter's log ends, and predict from that whether the
+/// leader's first append will conflict.
 pub(super) struct VoterLog {
     all: Arc<VoterLogs>,
     voter: NodeId,
@@ -55,15 +57,16 @@ impl VoterLog {
         }
     }
 
-    /// Predicts whether the voter will reject `request` because its log is too short, judging by its vote reply. If so, returns
-    /// that conflict error. Only this leader's first append to the voter is predicted; later ones return `None`.
+    /// Predicts whether the voter will reject `request` because its log is too short, judging by its vote
+    /// reply. If so, returns that conflict error. Only this leader's first append to the voter is predicted;
+    /// later ones return `None`.
     pub(super) fn known_conflict(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Option<AppendError<TypeConfig>> {
         let leader = request.vote.leader_id();
-        // Once the leader has committed an entry, never treat an append as its first. `has_appended` is unreliable by then,
-        // because a membership change creates new clients for the same voters.
+        // Once the leader has committed an entry, never treat an append as its first. `has_appended` is
+        // unreliable by then, because a membership change creates new clients for the same voters.
         let has_committed = request.leader_commit.is_some_and(|last| last.committed_leader_id() == leader);
         let is_heartbeat = request.entries.is_empty();
         if std::mem::replace(&mut self.has_appended, true) || has_committed || is_heartbeat {

@@ -1,8 +1,8 @@
-//! The messages with which a lagging member has the leader run its reads. They are part of the peer protocol, so new variants
-//! and fields may only be added at the end.
+//! The messages with which a lagging member has the leader run its reads. They are part of the peer protocol,
+//! so new variants and fields may only be added at the end.
 //!
-//! The leader replies with the first chunk of a query's result. If more keys remain, the leader keeps a cursor, and the member
-//! fetches the rest from that cursor chunk by chunk.
+//! The leader replies with the first chunk of a query's result. If more keys remain, the leader keeps a
+//! cursor, and the member fetches the rest from that cursor chunk by chunk.
 
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
@@ -14,15 +14,15 @@ use aspen_store::state::AuthCopy;
 use aspen_store::state::query::Query;
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of data in one `LeaderRead` request or reply. It is large enough for the largest key-value pair, and below the
-/// 16 MiB limit on messages between nodes.
+/// The most bytes of data in one `LeaderRead` request or reply. It is large enough for the largest key-value
+/// pair, and below the 16 MiB limit on messages between nodes.
 pub const MESSAGE_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
 /// A request of a lagging member that reads through the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderRead {
-    /// Confirm the leadership, and return the leader's current revision. Also return the leader's users and roles if the
-    /// requesting member's copy is older.
+    /// Confirm the leadership, and return the leader's current revision. Also return the leader's users and
+    /// roles if the requesting member's copy is older.
     Head {
         /// The revision of the users and roles that the member has.
         auth_revision: u64,
@@ -31,7 +31,8 @@ pub enum LeaderRead {
     Begin { auth_revision: u64, query: Box<SentQuery> },
     /// Return the next keys of an unfinished query, up to `max_bytes`, and advance its cursor.
     Next { at: Position, max_bytes: u64 },
-    /// Return the encoded length of the remaining keys, without moving the cursor. Stop counting above `max_bytes`.
+    /// Return the encoded length of the remaining keys, without moving the cursor. Stop counting above
+    /// `max_bytes`.
     Measure { at: Position, max_bytes: u64 },
     /// Drop these cursors, which the leader keeps for unfinished queries.
     Close(Vec<CursorId>),
@@ -47,7 +48,8 @@ pub enum LeaderReadReply {
     Closed,
 }
 
-/// The revision at which the leader has read, and the users and roles with which the lagging member checks permissions.
+/// The revision at which the leader has read, and the users and roles with which the lagging member checks
+/// permissions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Head {
     pub revision: Revision,
@@ -59,8 +61,8 @@ pub struct Head {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Begun {
     pub response: ResponseOp,
-    /// Set if more keys remain to be fetched. It holds the leader's cursor and, for each unfinished operation of the query, that
-    /// operation's index and its progress so far.
+    /// Set if more keys remain to be fetched. It holds the leader's cursor and, for each unfinished operation
+    /// of the query, that operation's index and its progress so far.
     pub remaining: Option<(CursorId, Vec<(u32, ListingProgress)>)>,
     /// Keeps the response's memory reserved on the leader.
     #[serde(skip)]
@@ -78,16 +80,16 @@ pub struct Step {
     pub share: ReplyShare,
 }
 
-/// Identifies a cursor that the leader keeps for an unfinished read. `term` makes the ID unique across restarts, because a
-/// restarted node can lead only in a new term.
+/// Identifies a cursor that the leader keeps for an unfinished read. `term` makes the ID unique across
+/// restarts, because a restarted node can lead only in a new term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CursorId {
     pub term: u64,
     pub number: u64,
 }
 
-/// Identifies the next chunk of keys to fetch for one operation of a query. It includes the number of chunks fetched so far, so
-/// that the leader detects a lost reply instead of skipping keys.
+/// Identifies the next chunk of keys to fetch for one operation of a query. It includes the number of chunks
+/// fetched so far, so that the leader detects a lost reply instead of skipping keys.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Position {
     pub cursor: CursorId,
@@ -128,8 +130,9 @@ impl SentQuery {
         }
     }
 
-    /// Validates a query that a member has sent, and converts it to a `Query`. `current` is this node's revision. A `Deferred`
-    /// query, which reads the keys that an applied write's response returns, must not name a later revision.
+    /// Validates a query that a member has sent, and converts it to a `Query`. `current` is this node's
+    /// revision. A `Deferred` query, which reads the keys that an applied write's response returns, must not
+    /// name a later revision.
     ///
     /// # Errors
     ///

@@ -1,5 +1,5 @@
-//! The guard's checks of each vote request, append and snapshot before it reaches Raft. This module also answers followers that
-//! ask to compare their log with this node's.
+//! The guard's checks of each vote request, append and snapshot before it reaches Raft. This module also
+//! answers followers that ask to compare their log with this node's.
 
 use std::io;
 use std::sync::Arc;
@@ -21,20 +21,22 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use super::{Guard, Wire};
 use crate::consensus::observe;
 
-/// Caches that a leader's log was found to continue this node's log. Holds that leader's ID, and the number of hellos (peer
-/// handshakes) accepted before the comparison. Any further hello invalidates the entry.
+/// Caches that a leader's log was found to continue this node's log. Holds that leader's ID, and the number
+/// of hellos (peer handshakes) accepted before the comparison. Any further hello invalidates the entry.
 pub(super) type Compared = (LeaderIdOf<TypeConfig>, u64);
 
 /// Why the guard blocked an incoming message instead of passing it to Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Withheld {
-    /// This node is in a `Stage` that allows neither votes nor replication, for example because its data directory was rolled back.
+    /// This node is in a `Stage` that allows neither votes nor replication, for example because its data
+    /// directory was rolled back.
     #[error("the node takes no part in elections and replication, because its state is {}", .0.name())]
     Stage(Stage),
     /// This node has stopped serving, because `aspen-node recover` has replaced its cluster with a new one.
     #[error("the node has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
-    /// This node has just started, and withholds its vote because another reachable voter has a longer log than the candidate.
+    /// This node has just started, and withholds its vote because another reachable voter has a longer log
+    /// than the candidate.
     #[error("the node has just started, and supports a voter with a longer log")]
     LongerLog,
     /// This node could not confirm that the leader's log continues its own history.
@@ -45,8 +47,9 @@ pub enum Withheld {
 impl Guard {
     /// Checks that this node may vote for a candidate.
     ///
-    /// This node may still be asking its peers whether its data directory was rolled back, or whether `aspen-node recover` has
-    /// replaced its cluster. In that case, the call first waits until the peers have answered or timed out.
+    /// This node may still be asking its peers whether its data directory was rolled back, or whether
+    /// `aspen-node recover` has replaced its cluster. In that case, the call first waits until the peers have
+    /// answered or timed out.
     ///
     /// # Errors
     ///
@@ -62,26 +65,26 @@ impl Guard {
         self.lock().supports(&own, request.last_log_id).then_some(()).ok_or(Withheld::LongerLog)
     }
 
-    /// Spawns a task that compares this node's log with the log of the candidate that it has voted for. If the candidate wins,
-    /// its first append does not have to wait for that comparison.
+    /// Spawns a task that compares this node's log with the log of the candidate that it has voted for. If
+    /// the candidate wins, its first append does not have to wait for that comparison.
     pub fn prepare_for(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey, vote: Vote) {
         let guard = self.clone();
         tokio::spawn(async move { guard.continues(&*wire, key, &vote).await });
     }
 
-    /// Creates the checker for one stream of messages from the leader with this key. The checker verifies that the messages
-    /// continue this node's history.
+    /// Creates the checker for one stream of messages from the leader with this key. The checker verifies
+    /// that the messages continue this node's history.
     pub fn check_leader(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey) -> LeaderCheck {
         let committed =
             self.history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
-        // Read the committed entry first and the vote second. The vote is then at least as new as the vote of the leader that
-        // committed the entry.
+        // Read the committed entry first and the vote second. The vote is then at least as new as the vote of
+        // the leader that committed the entry.
         let own = DurablePosition { log: committed, ..self.parts.storage.log.reached() };
         LeaderCheck { guard: self.clone(), wire, key, own, passed: None }
     }
 
-    /// Compares the log positions that a follower has sent with this node's log. Returns `None` if the log cannot be read, or if
-    /// this node's vote changes during the comparison.
+    /// Compares the log positions that a follower has sent with this node's log. Returns `None` if the log
+    /// cannot be read, or if this node's vote changes during the comparison.
     pub fn compare(&self, question: Question) -> BoxFuture<'_, Option<Reply>> {
         Box::pin(async move {
             let leads = |vote: &Vote| {
@@ -107,8 +110,9 @@ impl Guard {
         })
     }
 
-    /// Checks that this node may follow a leader or accept a leadership transfer. Like [`Self::may_vote`], the call first waits
-    /// while this node is still asking its peers whether its data directory was rolled back.
+    /// Checks that this node may follow a leader or accept a leadership transfer. Like [`Self::may_vote`],
+    /// the call first waits while this node is still asking its peers whether its data directory was rolled
+    /// back.
     ///
     /// # Errors
     ///
@@ -122,8 +126,8 @@ impl Guard {
         }
     }
 
-    /// Whether the log of the leader or candidate in `vote` continues this node's log. It asks that node to compare the logs,
-    /// unless the result is cached.
+    /// Whether the log of the leader or candidate in `vote` continues this node's log. It asks that node to
+    /// compare the logs, unless the result is cached.
     async fn continues(&self, wire: &dyn Wire, key: PublicKey, vote: &Vote) -> bool {
         let mut compared = self.compared.lock().await;
         let current = (*vote.leader_id(), self.hellos.load(Ordering::Acquire));
@@ -145,8 +149,8 @@ impl Guard {
         let Some(committed) = committed.filter(|_| self.has_lineage()) else { return Ok(Outcome::Same) };
         let question =
             Question { committed: history.position(committed).await?, tail: history.tail(committed).await? };
-        // Give up if this node has since voted for or followed a later leader. That leader may have replaced entries in this
-        // node's log, and the leader in `vote` need not have the new entries.
+        // Give up if this node has since voted for or followed a later leader. That leader may have replaced
+        // entries in this node's log, and the leader in `vote` need not have the new entries.
         if self.parts.storage.log.reached().vote.is_some_and(|own| own.leader_id() > vote.leader_id()) {
             return Ok(Outcome::Inconclusive);
         }
@@ -175,20 +179,22 @@ impl Guard {
     }
 }
 
-/// Checks the messages of one stream from a leader. A message that fails the check must not reach Raft, and ends the stream.
+/// Checks the messages of one stream from a leader. A message that fails the check must not reach Raft, and
+/// ends the stream.
 pub struct LeaderCheck {
     guard: Arc<Guard>,
     wire: Arc<dyn Wire>,
     key: PublicKey,
     /// This node's last committed entry and its vote, as they were when the stream began.
     own: DurablePosition,
-    /// The vote of the leader whose log was already verified on this stream to continue this node's log. Later messages with
-    /// this vote skip the log comparison.
+    /// The vote of the leader whose log was already verified on this stream to continue this node's log.
+    /// Later messages with this vote skip the log comparison.
     passed: Option<Vote>,
 }
 
 impl LeaderCheck {
-    /// Checks that a leader's entries or heartbeat continue this node's history, and so may be passed to Raft.
+    /// Checks that a leader's entries or heartbeat continue this node's history, and so may be passed to
+    /// Raft.
     ///
     /// # Errors
     ///
@@ -198,8 +204,8 @@ impl LeaderCheck {
         self.check(request.vote, is_contradicted(&self.own, &request.vote, ids)).await
     }
 
-    /// Checks that a leader's snapshot continues this node's history, and so may be passed to Raft. Installing it would replace
-    /// all of this node's data.
+    /// Checks that a leader's snapshot continues this node's history, and so may be passed to Raft.
+    /// Installing it would replace all of this node's data.
     ///
     /// # Errors
     ///

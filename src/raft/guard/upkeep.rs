@@ -1,11 +1,13 @@
-//! The guard's periodic tasks. They send this node's durable position (its log position and vote on disk) to the other members,
-//! and store the positions that those members send. They also publish findings about rollbacks in the node's status report.
+//! The guard's periodic tasks. They send this node's durable position (its log position and vote on disk) to
+//! the other members, and store the positions that those members send. They also publish findings about
+//! rollbacks in the node's status report.
 //!
 //! # Invariants
 //!
-//! - Each member gets at most one message per `REACHED_TELL_INTERVAL_MS`. Once it has answered, it gets none until the position
-//!   changes or the member restarts. Reads and writes never wait for these messages.
-//! - The members' positions are written at most once per `REACHED_SAVE_INTERVAL_MS`, unless a member has restarted, joined or left.
+//! - Each member gets at most one message per `REACHED_TELL_INTERVAL_MS`. Once it has answered, it gets none
+//!   until the position changes or the member restarts. Reads and writes never wait for these messages.
+//! - The members' positions are written at most once per `REACHED_SAVE_INTERVAL_MS`, unless a member has
+//!   restarted, joined or left.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,12 +26,12 @@ use super::{Guard, Wire};
 
 /// How often this node reports its on-disk log position to each member.
 ///
-/// If the leader is lost, these reports are the evidence that a node's data directory was rolled back. In that case, a rollback
-/// by less than this interval cannot be proven.
+/// If the leader is lost, these reports are the evidence that a node's data directory was rolled back. In
+/// that case, a rollback by less than this interval cannot be proven.
 pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
 
-/// The interval at which the other members' log positions are saved to disk. It is long because the positions change with every
-/// client write, and the saved copy is needed only after a restart.
+/// The interval at which the other members' log positions are saved to disk. It is long because the positions
+/// change with every client write, and the saved copy is needed only after a restart.
 const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The node's status report, in which the guard publishes its findings about rollbacks.
@@ -42,15 +44,17 @@ pub trait Report: Send + Sync {
 }
 
 impl Guard {
-    /// Runs the guard's periodic tasks until this future is dropped. They send this node's log position to the members, store
-    /// the members' positions, and publish findings to `report`. `dir` is the data directory, used in the text of findings.
+    /// Runs the guard's periodic tasks until this future is dropped. They send this node's log position to
+    /// the members, store the members' positions, and publish findings to `report`. `dir` is the data
+    /// directory, used in the text of findings.
     pub fn run<'a>(&'a self, wire: &'a dyn Wire, report: &'a dyn Report, dir: &'a Path) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             futures::join!(self.keep_time(report, dir), self.keep_telling(wire), self.keep_stored(wire));
         })
     }
 
-    /// Puts the guard's findings, the problems that an operator must know of, into this node's status report. Logs those that are new.
+    /// Puts the guard's findings, the problems that an operator must know of, into this node's status report.
+    /// Logs those that are new.
     pub fn publish(&self, report: &dyn Report, dir: &Path) {
         let own = self.own();
         let has_list = report.has_list();
@@ -87,9 +91,9 @@ impl Guard {
         }
     }
 
-    /// Starts an election at once if this node has no leader and has been running long enough. `waited` is the time since its
-    /// start, and must be at least as long as a leader's lease, unless this node is the sole voter. openraft by itself would
-    /// wait for a whole lease plus an election timeout.
+    /// Starts an election at once if this node has no leader and has been running long enough. `waited` is
+    /// the time since its start, and must be at least as long as a leader's lease, unless this node is the
+    /// sole voter. openraft by itself would wait for a whole lease plus an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let node_id = own.introduction.node_id;
@@ -97,13 +101,14 @@ impl Guard {
         let is_alone = own.membership.voter_ids().eq([node_id]);
         let is_overdue = is_alone || waited >= Duration::from_millis(lease);
         let follows = move |state: &openraft::RaftState<aspen_store::types::TypeConfig>| {
-            // openraft elects a sole voter at once if its last vote was for itself. A second campaign would abort that election.
+            // openraft elects a sole voter at once if its last vote was for itself. A second campaign would
+            // abort that election.
             let elects_itself = is_alone && state.vote_ref().leader_id().node_id == node_id;
             state.server_state == openraft::ServerState::Follower && !elects_itself
         };
         if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
-            // A sole voter skips the pre-vote, because openraft would not start a pre-vote until the previous leader's lease has
-            // expired.
+            // A sole voter skips the pre-vote, because openraft would not start a pre-vote until the previous
+            // leader's lease has expired.
             let with_pre_vote = !is_alone;
             // An error is ignored. It means that Raft has stopped, which the Raft actor reports.
             self.parts.raft.trigger().elect(with_pre_vote).await.ok();
@@ -111,12 +116,13 @@ impl Guard {
     }
 
     async fn keep_telling(&self, wire: &dyn Wire) {
-        // For each member: its boot ID, and the position that was last sent to it. A member that restarts may forget the
-        // position, so a new boot ID makes this node send it again.
+        // For each member: its boot ID, and the position that was last sent to it. A member that restarts may
+        // forget the position, so a new boot ID makes this node send it again.
         let mut told: BTreeMap<PublicKey, (NodeId, u64, DurablePosition)> = BTreeMap::new();
         loop {
-            // Send no positions while this node still waits to be cleared of a possible rollback. This process may be a copy of
-            // the real node, and a member treats whichever process sends a position as the node's current process.
+            // Send no positions while this node still waits to be cleared of a possible rollback. This
+            // process may be a copy of the real node, and a member treats whichever process sends a position
+            // as the node's current process.
             self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();
             let reached = self.parts.storage.log.reached();
             told.retain(|key, _| wire.admits(key));
@@ -136,8 +142,8 @@ impl Guard {
         }
     }
 
-    /// Periodically writes the proofs of rollbacks and the members' log positions to disk. If the disk fails, the node keeps
-    /// running and tries again, but loses the unsaved proofs and positions at a restart.
+    /// Periodically writes the proofs of rollbacks and the members' log positions to disk. If the disk fails,
+    /// the node keeps running and tries again, but loses the unsaved proofs and positions at a restart.
     async fn keep_stored(&self, wire: &dyn Wire) {
         let metadata = &self.parts.metadata;
         let mut tried = metadata.processes();

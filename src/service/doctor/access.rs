@@ -1,4 +1,5 @@
-//! Compares what programs need in order to use each member: its cluster secret, its token and its advertised URLs.
+//! Compares what programs need in order to use each member: its cluster secret, its token and its advertised
+//! URLs.
 //!
 //! A member whose secret or token is absent or unknown is left out of that comparison.
 
@@ -9,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::topology::{Node, Topology};
 
-/// Sixteen bits of a hash of each of a member's secrets. They are sent only to other members, and their JSON must stay
-/// stable.
+/// Sixteen bits of a hash of each of a member's secrets. They are sent only to other members, and their JSON
+/// must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fingerprints {
@@ -51,8 +52,8 @@ pub(super) fn findings(
     findings
 }
 
-/// Whether a member uses a secret that another one does not accept. That never happens while the secret is changed in
-/// three rounds: append the new line, swap the lines, and drop the old one.
+/// Whether a member uses a secret that another one does not accept. That never happens while the secret is
+/// changed in three rounds: append the new line, swap the lines, and drop the old one.
 fn differ_in_secrets(members: &[Member<'_>]) -> bool {
     let lists = || members.iter().map(|(_, it)| &it.secrets).filter(|list| !list.is_empty());
     lists().any(|used| lists().any(|accepted| !accepted.contains(&used[0])))
@@ -67,7 +68,8 @@ fn secrets(members: &[Member<'_>], severity: Severity, effect: &str) -> Finding 
     Finding::new(severity, "secrets_differ", message, action)
 }
 
-/// Reports the members whose secret has two lines. If the last round of a change misses one, the old secret stays valid.
+/// Reports the members whose secret has two lines. If the last round of a change misses one, the old secret
+/// stays valid.
 fn unfinished_change(members: &[Member<'_>]) -> Option<Finding> {
     let nodes = named(members, |it| it.secrets.len() > 1)?;
     let message = format!("a change of the cluster secret is unfinished: two secrets are valid on {nodes}");

@@ -1,29 +1,29 @@
-//! The advice that `aspen doctor` gives on adding members, and on restoring members that do not answer. The advice depends on
-//! whether the cluster was formed from a list of members or with join tickets. It must never contradict the leader's reconciler,
-//! which changes the membership automatically.
+//! The advice that `aspen doctor` gives on adding members, and on restoring members that do not answer. The
+//! advice depends on whether the cluster was formed from a list of members or with join tickets. It must
+//! never contradict the leader's reconciler, which changes the membership automatically.
 
 use aspen_membership::reconciler::view::NODE_LABEL;
 use aspen_model::{Declaration, NodeId};
 
 use super::topology::{Node, Occupant, Topology};
 
-/// The finding codes that mean that the leader is changing the membership automatically, or expects to. The leader's reconciler
-/// reports them.
+/// The finding codes that mean that the leader is changing the membership automatically, or expects to. The
+/// leader's reconciler reports them.
 const CHANGE_CODES: [&str; 4] =
     ["membership_changes", "membership_waits", "member_diverged", "declared_not_member"];
 
 const CONFLICT_ACTION: &str = "it is running, so keep it and its data. If copies of machines run, as in a restore drill, stop all copies first. Then follow `aspen status` on that member and on this node";
 
-/// The advice for adding voters to a single-node cluster. Such a cluster can still choose between a member list
-/// (`initial_cluster`) and join tickets. The advice recommends the list, because a listed member can rejoin by itself after
-/// losing its data.
+/// The advice for adding voters to a single-node cluster. Such a cluster can still choose between a member
+/// list (`initial_cluster`) and join tickets. The advice recommends the list, because a listed member can
+/// rejoin by itself after losing its data.
 const GROW_ACTION: &str = "list this machine and two more in `initial_cluster` on all three, and give them the same `cluster_secret_file`. Then restart this node, and start the others";
 
 /// The advice for adding a voter to a cluster that was formed with join tickets.
 const JOIN_ACTION: &str = "add a voter with `aspen ticket new` and `aspen-node --join TICKET`. Unlike a machine in `initial_cluster`, it usually needs a new ticket if it loses its data";
 
-/// The name of the setting that lists the cluster's members, such as `initial_cluster`. It is `None` for a cluster that was
-/// formed with join tickets.
+/// The name of the setting that lists the cluster's members, such as `initial_cluster`. It is `None` for a
+/// cluster that was formed with join tickets.
 fn setting(topology: &Topology<'_>) -> Option<&'static str> {
     topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
 }
@@ -42,8 +42,8 @@ fn mentions(message: &str, id: NodeId) -> bool {
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
-/// Returns advice on how to add a voter, with `more` appended. If the leader is already changing the membership automatically,
-/// or expects to, the advice only points to the leader's findings.
+/// Returns advice on how to add a voter, with `more` appended. If the leader is already changing the
+/// membership automatically, or expects to, the advice only points to the leader's findings.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     if reported(topology, &CHANGE_CODES).next().is_some() {
         return "the leader changes the voters by itself. The other findings say what it waits for"
@@ -69,8 +69,8 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let setting = setting(topology).filter(|_| !is_reported(&["member_not_declared"]));
     let first = match (node.occupant, setting) {
         (None, _) => "start it, or check its network",
-        // Never advise removing this member. A cloned machine has the node ID of its original, so the removal could hit
-        // whichever of the two is healthy.
+        // Never advise removing this member. A cloned machine has the node ID of its original, so the removal
+        // could hit whichever of the two is healthy.
         (Some(Occupant::Conflicting), _) => return CONFLICT_ACTION.to_owned(),
         (Some(Occupant::OtherKey), None) => {
             "if that is its machine, join it again with an empty data directory and a ticket from `aspen ticket new`"

@@ -1,4 +1,5 @@
-//! Reports where the members' lists of members differ. A member without a list is left out of that comparison.
+//! Reports where the members' lists of members differ. A member without a list is left out of that
+//! comparison.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ pub(super) fn lists(topology: &Topology<'_>) -> Option<Finding> {
     let difference = |(entry, listed): (String, &Listed)| {
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for (node, list) in lists() {
-            // A node that lists the members by public key may omit itself, so that is not reported as a difference.
+            // A node that lists the members by public key may omit itself, so that is not reported as a
+            // difference.
             let is_own_key = listed.host.is_none() && listed.public_key == node.member.public_key;
             if list.iter().any(|listed| listed.entry() == entry) {
                 with.push(node.named());

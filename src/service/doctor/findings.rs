@@ -1,5 +1,5 @@
-//! Finds a cluster's problems for `aspen doctor`, and reports each as a `Finding` with its remedy. The codes of the findings
-//! must stay stable.
+//! Finds a cluster's problems for `aspen doctor`, and reports each as a `Finding` with its remedy. The codes
+//! of the findings must stay stable.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,12 @@ use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
 use super::{Fingerprints, access, advice, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// The doctor reports a member whose clock differs from this node's by more than this plus the measurement error. Consensus and
-/// leases do not compare clocks, but certificate expiry checks need correct clocks.
+/// The doctor reports a member whose clock differs from this node's by more than this plus the measurement
+/// error. Consensus and leases do not compare clocks, but certificate expiry checks need correct clocks.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
-/// The doctor reports a member whose average fsync takes longer than this. A spinning disk needs about a third of this time.
+/// The doctor reports a member whose average fsync takes longer than this. A spinning disk needs about a
+/// third of this time.
 const FSYNC_MAX_US: u64 = 100_000;
 
 /// The codes of the findings with which a node reports why it takes no part in its cluster.
@@ -26,8 +27,8 @@ const OUTSIDER_CODES: [&str; 4] = [WAITS_TO_JOIN, CLUSTER_REPLACED, NODE_ROLLED_
 const LAG_ACTION: &str =
     "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";
 
-/// If `report` shows that this node takes no part in its cluster, returns the node's own findings, most severe first. Otherwise
-/// returns `None`. Such a node cannot check the other members.
+/// If `report` shows that this node takes no part in its cluster, returns the node's own findings, most
+/// severe first. Otherwise returns `None`. Such a node cannot check the other members.
 pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>> {
     let mut findings = report.vitals.as_ref().map(|vitals| vitals.findings.clone()).unwrap_or_default();
     if !findings.iter().any(|finding| OUTSIDER_CODES.contains(&finding.code.as_str())) {
@@ -68,8 +69,8 @@ pub(super) fn all(
     findings.extend(availability(own, topology));
     findings.extend(joint_membership(topology).or_else(|| voter_count(topology)));
     findings.extend(topology.nodes.iter().filter_map(|node| health(own, topology, node)));
-    // Add the findings that the members report about themselves. Skip the finding that a member waits to join, because `health`
-    // has reported that above.
+    // Add the findings that the members report about themselves. Skip the finding that a member waits to
+    // join, because `health` has reported that above.
     for reported in topology.nodes.iter().flat_map(Node::findings) {
         if reported.code != WAITS_TO_JOIN && !findings.contains(reported) {
             findings.push(reported.clone());

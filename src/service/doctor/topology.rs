@@ -1,9 +1,9 @@
-//! Models the members, the network paths between them and their relays, to compute whether a quorum is left when a member or a
-//! relay fails.
+//! Models the members, the network paths between them and their relays, to compute whether a quorum is left
+//! when a member or a relay fails.
 //!
-//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path between two remaining
-//! members is assumed to survive the failure. A relayed path survives if its relay does, or if both ends can switch to a relay
-//! that another running member serves.
+//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path
+//! between two remaining members is assumed to survive the failure. A relayed path survives if its relay
+//! does, or if both ends can switch to a relay that another running member serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,15 +18,17 @@ use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// A member counts as unhealthy if it has more than this many committed entries left to apply. The limit is generous because the
-/// members' reports are taken at different instants, so a busy cluster shows a lag of several thousand entries.
+/// A member counts as unhealthy if it has more than this many committed entries left to apply. The limit is
+/// generous because the members' reports are taken at different instants, so a busy cluster shows a lag of
+/// several thousand entries.
 const LAG_MAX_ENTRIES: u64 = 10_000;
 
-/// A member counts as unhealthy if its state lags behind the leader by more than this time. If that member were needed for a
-/// majority, requests would be delayed by about its lag.
+/// A member counts as unhealthy if its state lags behind the leader by more than this time. If that member
+/// were needed for a majority, requests would be delayed by about its lag.
 const LAG_MAX_MS: u64 = 5_000;
 
-/// A member that has no connection to this node still counts as running if the leader has heard from it within this time.
+/// A member that has no connection to this node still counts as running if the leader has heard from it
+/// within this time.
 const HEARD_WITHIN_MS: u64 = 1_500;
 
 /// What is running at the address of a member that sent no report, as inferred from the connection error.
@@ -38,8 +40,8 @@ pub enum Occupant {
     OtherKey,
     /// A process with the member's key refuses this node.
     Refusing,
-    /// The member's process is running, but conflicts with this node: their log histories differ, or a clone of one of the two
-    /// nodes is running too.
+    /// The member's process is running, but conflicts with this node: their log histories differ, or a clone
+    /// of one of the two nodes is running too.
     Conflicting,
 }
 
@@ -100,8 +102,8 @@ impl<'a> Node<'a> {
         self.vitals()?.serve_relay.as_deref()
     }
 
-    /// Whether the member can acknowledge entries right now. That includes a member that lags, or whose disk has only just
-    /// recovered from a stall.
+    /// Whether the member can acknowledge entries right now. That includes a member that lags, or whose disk
+    /// has only just recovered from a stall.
     fn is_working(&self) -> bool {
         match self.fault() {
             None | Some(Fault::Lags(_) | Fault::IsLate(_)) => true,
@@ -146,7 +148,8 @@ pub(super) struct Outage<'a> {
 /// The members and their reports, from which the doctor computes which failures leave a quorum.
 pub(super) struct Topology<'a> {
     pub nodes: Vec<Node<'a>>,
-    /// During a joint membership change, the old and the new voter sets; a quorum then needs a majority of each. Empty otherwise.
+    /// During a joint membership change, the old and the new voter sets; a quorum then needs a majority of
+    /// each. Empty otherwise.
     pub joint_voters: &'a [BTreeSet<NodeId>],
 }
 
@@ -204,19 +207,20 @@ impl<'a> Topology<'a> {
         self.voters().count() / 2 + 1
     }
 
-    /// Whether the cluster has a leader. This is inferred from any member reporting `Serving`, because a member serves only
-    /// while it has a leader.
+    /// Whether the cluster has a leader. This is inferred from any member reporting `Serving`, because a
+    /// member serves only while it has a leader.
     pub fn has_leader(&self) -> bool {
         self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
     }
 
-    /// Whether a majority of the voters is connected and acknowledges entries at this moment. Voters count even if they lag, or
-    /// their disk has only just recovered.
+    /// Whether a majority of the voters is connected and acknowledges entries at this moment. Voters count
+    /// even if they lag, or their disk has only just recovered.
     pub fn has_working_quorum(&self) -> bool {
         self.has_quorum_of(Node::is_working, |a, b| relays_between(a, b).is_some())
     }
 
-    /// Whether a majority of the voters is running, in whatever state. If so, the cluster does not need `aspen-node recover`.
+    /// Whether a majority of the voters is running, in whatever state. If so, the cluster does not need
+    /// `aspen-node recover`.
     pub fn has_running_quorum(&self) -> bool {
         self.has_quorum_of(|node| !matches!(node.fault(), Some(Fault::Down)), |_, _| true)
     }
@@ -226,8 +230,8 @@ impl<'a> Topology<'a> {
         self.has_quorum_without(outage.node, |one, other| self.stays_connected(one, other, outage))
     }
 
-    /// Whether `outage` breaks the quorum only because it takes down a relay. Enough voters would remain, but they could no
-    /// longer reach each other.
+    /// Whether `outage` breaks the quorum only because it takes down a relay. Enough voters would remain, but
+    /// they could no longer reach each other.
     pub fn fails_by_relay(&self, outage: Outage<'_>) -> bool {
         !self.has_quorum(outage)
             && self.has_quorum_without(outage.node, |a, b| relays_between(a, b).is_some())
@@ -263,8 +267,8 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // Check whether the two nodes could switch to another member's relay. Both must run a build that can switch, which shows
-        // in their reporting `vitals`. Also, their current relays must not use TLS.
+        // Check whether the two nodes could switch to another member's relay. Both must run a build that can
+        // switch, which shows in their reporting `vitals`. Also, their current relays must not use TLS.
         let can_fail_over = one.vitals().is_some()
             && other.vitals().is_some()
             && relays.iter().all(|url| url.starts_with("http://"))
@@ -274,8 +278,8 @@ impl<'a> Topology<'a> {
         can_fail_over || !relays.into_iter().any(is_lost)
     }
 
-    /// Whether the other members know about the relay that `server` runs. They learn of it only if it is also `server`'s home
-    /// relay, the relay through which `server` is reached.
+    /// Whether the other members know about the relay that `server` runs. They learn of it only if it is also
+    /// `server`'s home relay, the relay through which `server` is reached.
     fn is_announced(&self, server: &Node<'a>) -> bool {
         server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
     }
@@ -290,8 +294,8 @@ impl<'a> Topology<'a> {
         self.nodes.iter().filter(move |node| node.serve_relay().is_some() && is_running(node))
     }
 
-    /// Returns the URLs of the relays in use: the relay through which each reporting member is reached, and any relay that
-    /// carries traffic between two such members.
+    /// Returns the URLs of the relays in use: the relay through which each reporting member is reached, and
+    /// any relay that carries traffic between two such members.
     pub fn relays(&self) -> BTreeSet<&'a str> {
         let answering = || self.nodes.iter().filter(|node| node.report.is_some());
         let homes = answering().filter_map(|node| node.member.relay_url.as_deref()).map(plain);
@@ -299,8 +303,8 @@ impl<'a> Topology<'a> {
         homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
     }
 
-    /// Guesses which member's machine runs the relay at `url`. If that member fails, the relay is assumed to fail too. The first
-    /// match in this order wins:
+    /// Guesses which member's machine runs the relay at `url`. If that member fails, the relay is assumed to
+    /// fail too. The first match in this order wins:
     ///
     /// - a member whose relay listens on exactly that address;
     /// - the member with that IP address, if there is only one;
@@ -329,8 +333,8 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// Returns the relays through which two members reach each other. The set is empty if their path is direct. Returns `None` if
-/// they have no connection.
+/// Returns the relays through which two members reach each other. The set is empty if their path is direct.
+/// Returns `None` if they have no connection.
 pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTreeSet<&'a str>> {
     let paths: Vec<_> = [(one, other), (other, one)]
         .into_iter()
@@ -341,7 +345,8 @@ pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTr
     (!paths.is_empty()).then(|| relayed.filter_map(|path| path.path.as_deref()).map(plain).collect())
 }
 
-/// Strips the final slash from a URL, so that URLs from different sources can be compared. Only some sources include that slash.
+/// Strips the final slash from a URL, so that URLs from different sources can be compared. Only some sources
+/// include that slash.
 fn plain(url: &str) -> &str {
     url.trim_end_matches('/')
 }

@@ -1,8 +1,11 @@
-//! Answers the reads that lagging members forward to the leader, and keeps the cursors from which they fetch long replies in chunks.
+//! Answers the reads that lagging members forward to the leader, and keeps the cursors from which they fetch
+//! long replies in chunks.
 //!
 //! # Invariants
-//! - A read is linearizable, and takes its memory from the same pools as the reads of this node's own clients.
-//! - There are at most `CURSORS_MAX_COUNT` cursors, and none stays unused for much longer than `CURSOR_IDLE_MS`.
+//! - A read is linearizable, and takes its memory from the same pools as the reads of this node's own
+//!   clients.
+//! - There are at most `CURSORS_MAX_COUNT` cursors, and none stays unused for much longer than
+//!   `CURSOR_IDLE_MS`.
 //! - A chunk is read only at the position that the member names in its request.
 
 use std::collections::BTreeMap;
@@ -26,15 +29,15 @@ use crate::{deadline, left, unreadable};
 /// retries.
 const CURSORS_MAX_COUNT: usize = 1_024;
 
-/// Time after which an unused cursor is dropped. The member that opened it may be gone, and the cursor of a sorted read may hold
-/// memory.
+/// Time after which an unused cursor is dropped. The member that opened it may be gone, and the cursor of a
+/// sorted read may hold memory.
 const CURSOR_IDLE_MS: u64 = 60_000;
 
 /// Pause between two checks for unused cursors.
 const CURSOR_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// The most bytes of users and roles that the leader sends along with a response. If they are larger, the leader refuses the
-/// read, and the lagging member waits until its own state can answer it.
+/// The most bytes of users and roles that the leader sends along with a response. If they are larger, the
+/// leader refuses the read, and the lagging member waits until its own state can answer it.
 const AUTH_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// Answers the reads that lagging members forward to the leader, and holds the cursors of unfinished replies.
@@ -51,12 +54,12 @@ struct Cursor {
     _share: ReplyShare,
 }
 
-/// The state of a cursor for one operation of a query: the keys that did not fit into the first reply. `start` has all of those
-/// keys, so that the lagging member can fetch them again from the beginning.
+/// The state of a cursor for one operation of a query: the keys that did not fit into the first reply.
+/// `start` has all of those keys, so that the lagging member can fetch them again from the beginning.
 struct Operation {
     start: Keys,
-    /// The number of chunks read so far, and the keys that remain after them. It is `None` before the first chunk, and while a
-    /// chunk is being read.
+    /// The number of chunks read so far, and the keys that remain after them. It is `None` before the first
+    /// chunk, and while a chunk is being read.
     rest: Option<(u64, Keys)>,
 }
 
@@ -104,8 +107,8 @@ impl ServedReads {
         self.state.await_linearizable(deadline()).await?;
         let query =
             query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
-        // Reserve memory for the query's operations. The decoded query occupies that memory even while it waits here, so give up
-        // once the member has stopped waiting for the reply.
+        // Reserve memory for the query's operations. The decoded query occupies that memory even while it
+        // waits here, so give up once the member has stopped waiting for the reply.
         let reserved = self.kv.reply_memory().reserve_operations(Flow::current(), query.operations());
         let reserved = tokio::time::timeout(left(deadline()), reserved).await;
         let reserved = reserved
@@ -152,9 +155,9 @@ impl ServedReads {
         Ok(id)
     }
 
-    /// Returns the keys of an operation that are still unread at the position `at`. Before the first chunk (`at.steps` is 0),
-    /// these are all of its keys. After that, `get` takes or clones them from the cursor, which must have served exactly
-    /// `at.steps` chunks.
+    /// Returns the keys of an operation that are still unread at the position `at`. Before the first chunk
+    /// (`at.steps` is 0), these are all of its keys. After that, `get` takes or clones them from the cursor,
+    /// which must have served exactly `at.steps` chunks.
     fn keys_at(
         &self,
         at: Position,
@@ -167,8 +170,8 @@ impl ServedReads {
         keys.ok_or_else(|| self.refusal("it has no such cursor".to_owned()))
     }
 
-    /// The error with which the leader refuses a lagging member's read. No client sees it: the member then waits until its own
-    /// state can answer, or reports that the read timed out.
+    /// The error with which the leader refuses a lagging member's read. No client sees it: the member then
+    /// waits until its own state can answer, or reports that the read timed out.
     fn refusal(&self, reason: String) -> KvError {
         tracing::debug!("refused the read of a lagging member: {reason}");
         KvError::LeaderVersion { node_id: self.state.replica.node_id(), reason }

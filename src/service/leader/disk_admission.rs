@@ -1,7 +1,8 @@
 //! Decides whether there is enough space on healthy disks to propose a write.
 //!
-//! The leader decides before the write enters any log, because a committed entry must be applied however full the disk is. This
-//! check must never refuse a read. It must also never leave a write waiting for a disk that cannot store it.
+//! The leader decides before the write enters any log, because a committed entry must be applied however full
+//! the disk is. This check must never refuse a read. It must also never leave a write waiting for a disk that
+//! cannot store it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,9 +27,9 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::unreadable;
 
-/// The size up to which a delete counts as small: the bytes of its keys, including overhead. If a larger delete has a session
-/// and finds no disk space, the error is "too large" instead of "disk full". The client library then retries the delete in
-/// smaller parts.
+/// The size up to which a delete counts as small: the bytes of its keys, including overhead. If a larger
+/// delete has a session and finds no disk space, the error is "too large" instead of "disk full". The client
+/// library then retries the delete in smaller parts.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
 async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
@@ -47,8 +48,8 @@ pub(crate) struct DiskAdmission {
 }
 
 impl DiskAdmission {
-    /// Reserves disk space for a proposal. If that fails, the error is the `Attempt` that the caller must return, which either
-    /// fails the write or has it retried.
+    /// Reserves disk space for a proposal. If that fails, the error is the `Attempt` that the caller must
+    /// return, which either fails the write or has it retried.
     pub(crate) async fn reserve_space(
         &self,
         proposal: &Proposal,
@@ -78,8 +79,8 @@ impl DiskAdmission {
         let can_be_split =
             request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
         match reserved {
-            // Report the delete as too large instead of reporting a full disk. The client library then retries it in smaller
-            // parts, which can still free disk space.
+            // Report the delete as too large instead of reporting a full disk. The client library then
+            // retries it in smaller parts, which can still free disk space.
             Err(Attempt::Done(_)) if can_be_split => {
                 let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
                 Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
@@ -88,8 +89,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Reserves disk space for a membership change. Like a delete, the change may use the emergency reserve, so it can proceed
-    /// when the disk counts as full.
+    /// Reserves disk space for a membership change. Like a delete, the change may use the emergency reserve,
+    /// so it can proceed when the disk counts as full.
     pub(crate) async fn reserve_space_for_membership<T>(&self) -> Result<ReservedSpace, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
         let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
@@ -109,8 +110,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Refuses a write unless a majority of the voters has disk space for it. Without this check, the write would be stuck in
-    /// the log, neither committed nor refused.
+    /// Refuses a write unless a majority of the voters has disk space for it. Without this check, the write
+    /// would be stuck in the log, neither committed nor refused.
     fn refuse_without_quorum<T>(
         &self,
         unhealthy: &UnhealthyDisks,
@@ -141,12 +142,14 @@ impl DiskAdmission {
         Err(self.refused(KvError::DiskFull { node_id: *node_id, free_bytes, kept_bytes, needed_bytes }))
     }
 
-    /// Decides what happens to a write for which this leader has no disk space. A write that adds data is retried if a healthy
-    /// voter is about to take over the leadership. Otherwise the write fails, unless this node no longer leads.
+    /// Decides what happens to a write for which this leader has no disk space. A write that adds data is
+    /// retried if a healthy voter is about to take over the leadership. Otherwise the write fails, unless
+    /// this node no longer leads.
     fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
-        // A follower counts as a possible successor if it has answered within this time. The time is generous, because a busy
-        // follower that answers late can still become leader before the write times out.
+        // A follower counts as a possible successor if it has answered within this time. The time is
+        // generous, because a busy follower that answers late can still become leader before the write times
+        // out.
         let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let has_successor = || {
             observe::with_metrics(&self.replica.raft, |metrics| {
@@ -159,8 +162,8 @@ impl DiskAdmission {
         self.refused(error)
     }
 
-    /// Fails a write with `error`, a disk space error, if this node still leads. Otherwise the write is marked for a retry,
-    /// because the new leader may have space.
+    /// Fails a write with `error`, a disk space error, if this node still leads. Otherwise the write is
+    /// marked for a retry, because the new leader may have space.
     fn refused<T>(&self, error: KvError) -> Attempt<T> {
         match self.replica.route() {
             Route::Local => Attempt::Done(Err(error.into())),
@@ -168,8 +171,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Returns whether a request adds or frees data, and how many bytes it may write in addition to its own size. The additional
-    /// bytes come from the keys that it deletes and the values that it copies.
+    /// Returns whether a request adds or frees data, and how many bytes it may write in addition to its own
+    /// size. The additional bytes come from the keys that it deletes and the values that it copies.
     async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
         let (adds, lists) = match request.op() {
             Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
@@ -201,8 +204,8 @@ impl DiskAdmission {
         Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
     }
 
-    /// Returns an upper estimate of the bytes written by `copies` puts with `ignore_value`. Each such put writes a copy of its
-    /// key's existing value.
+    /// Returns an upper estimate of the bytes written by `copies` puts with `ignore_value`. Each such put
+    /// writes a copy of its key's existing value.
     fn copied_bytes(&self, copies: usize) -> u64 {
         copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }
@@ -218,8 +221,8 @@ fn deleted(ops: &[RequestOp]) -> Vec<KeyRange> {
     ops.iter().flat_map(by).collect()
 }
 
-/// Counts the puts in `ops` that have `ignore_value` set, and so copy an existing value. For a nested transaction, it counts the
-/// branch with more such puts.
+/// Counts the puts in `ops` that have `ignore_value` set, and so copy an existing value. For a nested
+/// transaction, it counts the branch with more such puts.
 fn copies(ops: &[RequestOp]) -> usize {
     let by = |op: &RequestOp| match &op.request {
         Some(OneOf::RequestPut(put)) => put.ignore_value.into(),

@@ -1,11 +1,13 @@
 //! Keeps the leader from revoking an expired lease while a request that may create a lease is in flight.
 //!
-//! A revocation names its lease only by ID, and IDs can be reused. Suppose that a lease grant or a restore is in the log, but
-//! not applied yet. A revocation logged after it could then end the new lease instead of the expired one.
+//! A revocation names its lease only by ID, and IDs can be reused. Suppose that a lease grant or a restore is
+//! in the log, but not applied yet. A revocation logged after it could then end the new lease instead of the
+//! expired one.
 //!
 //! # Invariants
 //!
-//! While `Grants::pause` is in effect, every request of this term that may create a lease is either applied or not proposed yet.
+//! While `Grants::pause` is in effect, every request of this term that may create a lease is either applied
+//! or not proposed yet.
 
 use std::sync::Arc;
 
@@ -14,20 +16,21 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockWriteGuard};
 
-/// A read-write lock that keeps lease creation and the revocation of expired leases apart. A request that may create a lease
-/// holds it shared while in flight. Revocations of expired leases hold it exclusively. The lock is fair, so a stream of grants
-/// cannot keep leases from expiring.
+/// A read-write lock that keeps lease creation and the revocation of expired leases apart. A request that may
+/// create a lease holds it shared while in flight. Revocations of expired leases hold it exclusively. The
+/// lock is fair, so a stream of grants cannot keep leases from expiring.
 #[derive(Default)]
 pub(crate) struct Grants(Arc<RwLock<()>>);
 
 impl Grants {
-    /// If `proposal` may create a lease, returns a guard that holds back the revocation of expired leases. Otherwise returns
-    /// `None`. Keep the guard until Raft has answered the proposal.
+    /// If `proposal` may create a lease, returns a guard that holds back the revocation of expired leases.
+    /// Otherwise returns `None`. Keep the guard until Raft has answered the proposal.
     pub(super) async fn register(&self, proposal: &Proposal) -> Option<OwnedRwLockReadGuard<()>> {
         if may_create_lease(proposal) { Some(self.0.clone().read_owned().await) } else { None }
     }
 
-    /// Waits until no request that may create a lease is in flight. New such requests then wait until the returned guard is dropped.
+    /// Waits until no request that may create a lease is in flight. New such requests then wait until the
+    /// returned guard is dropped.
     pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
         self.0.write().await
     }

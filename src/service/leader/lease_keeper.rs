@@ -3,14 +3,16 @@
 //! A new leader never revokes a lease sooner than an earlier leader has promised. Two rules ensure this:
 //!
 //! - A renewed lease's time to live counts from a moment at which a majority still followed the leader.
-//! - A new leader restarts the timer of every lease that may have been renewed (`store/apply/lease_clock.rs`).
+//! - A new leader restarts the timer of every lease that may have been renewed
+//!   (`store/apply/lease_clock.rs`).
 //!
 //! # Invariants
 //!
-//! - A lease is revoked only in the term in which it was found expired. In a later term, another leader may have renewed it.
+//! - A lease is revoked only in the term in which it was found expired. In a later term, another leader may
+//!   have renewed it.
 //! - A revocation never ends a newer lease with the same ID (`leader/grants.rs`).
-//! - A lease is called idle if the log shows no grant or renewal of it in this term. The renewal of an idle lease is written to
-//!   the log, and is acknowledged only once it is committed.
+//! - A lease is called idle if the log shows no grant or renewal of it in this term. The renewal of an idle
+//!   lease is written to the log, and is acknowledged only once it is committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -32,7 +34,8 @@ use crate::kv_error;
 use crate::replica::Replica;
 use crate::retry::Attempt;
 
-/// Pause between two checks for expired leases. An expired lease is normally revoked within this pause plus the time of a write.
+/// Pause between two checks for expired leases. An expired lease is normally revoked within this pause plus
+/// the time of a write.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 200;
 
 /// The most leases that are revoked in one batch.
@@ -42,7 +45,8 @@ const REVOCATIONS_MAX_COUNT: usize = 256;
 pub struct LeaseKeeper {
     replica: Arc<Replica>,
     leader: Arc<Leader>,
-    /// Confirms with a majority that this node leads, and returns the read index. Concurrent callers share one confirmation.
+    /// Confirms with a majority that this node leads, and returns the read index. Concurrent callers share
+    /// one confirmation.
     leadership: Rounds<(), u64>,
     /// The term in which this node, as a new leader, last restarted the leases' expiry timers.
     term: Mutex<u64>,
@@ -78,8 +82,8 @@ impl LeaseKeeper {
         })
     }
 
-    /// Returns the last applied log ID, if this node leads and has applied every entry that earlier leaders committed. The first
-    /// successful call in each term also restarts the leases' expiry timers.
+    /// Returns the last applied log ID, if this node leads and has applied every entry that earlier leaders
+    /// committed. The first successful call in each term also restarts the leases' expiry timers.
     fn last_applied_as_leader(&self) -> Option<LogId> {
         let (applied, term) = observe::with_metrics(&self.replica.raft, |metrics| {
             let applied = metrics.last_applied?;
@@ -103,8 +107,8 @@ impl LeaseKeeper {
         let renewed_at = Instant::now();
         let clock = self.replica.reader.leases();
         let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
-        // Renew all leases first, so that none of them expires during the waits below, for example while another lease's renewal
-        // is written to the log.
+        // Renew all leases first, so that none of them expires during the waits below, for example while
+        // another lease's renewal is written to the log.
         ids.iter().for_each(|id| _ = renew(id));
         let last_applied = match self.confirm_for(ids, asker).await {
             Ok(last_applied) => last_applied,
@@ -130,8 +134,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Confirms with a majority that this node leads. Then waits until this node has applied the grant of each lease in `ids`,
-    /// if that grant was acknowledged to a client. Returns the last applied log ID.
+    /// Confirms with a majority that this node leads. Then waits until this node has applied the grant of
+    /// each lease in `ids`, if that grant was acknowledged to a client. Returns the last applied log ID.
     async fn confirm_for(
         &self,
         ids: &[i64],
@@ -140,8 +144,8 @@ impl LeaseKeeper {
         let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
         let before = self.last_applied_as_leader().ok_or_else(not_ready)?;
         let confirmed = match asker {
-            // The renewals come from a follower, which has batched them already. So confirm the leadership at once, without
-            // waiting for another batch.
+            // The renewals come from a follower, which has batched them already. So confirm the leadership at
+            // once, without waiting for another batch.
             Some(_) => confirm(&self.leader, asker).await,
             None => self.leadership.ask(()).await,
         };
@@ -151,8 +155,8 @@ impl LeaseKeeper {
             error => Attempt::NotDelivered(error.to_string()),
         })?;
         let Replica { reader, timings, .. } = &*self.replica;
-        // If a lease is unknown here, apply the log up to the read index first. A follower may already have acknowledged the
-        // lease's grant to its client before this node applied it.
+        // If a lease is unknown here, apply the log up to the read index first. A follower may already have
+        // acknowledged the lease's grant to its client before this node applied it.
         if ids.iter().any(|id| reader.leases().time_of(*id).is_none()) {
             let bound = Duration::from_millis(timings.election_timeout_max_ms);
             let applied = tokio::time::timeout(bound, reader.applied(read_index)).await;
@@ -162,8 +166,8 @@ impl LeaseKeeper {
         self.last_applied_as_leader().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
     }
 
-    /// Revokes expired leases, if this node still leads in the term of the entry `of_leader`. If a revocation fails or deletes
-    /// only some of the lease's keys, the next check for expired leases retries it.
+    /// Revokes expired leases, if this node still leads in the term of the entry `of_leader`. If a revocation
+    /// fails or deletes only some of the lease's keys, the next check for expired leases retries it.
     async fn revoke(&self, ids: &[i64], of_leader: LogId) {
         let admitted =
             join_all(ids.iter().map(|&id| self.admit(Request::new(LeaseRevokeRequest { id })))).await;
@@ -194,9 +198,9 @@ impl LeaseKeeper {
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
     }
 
-    /// Submits a proposal to Raft, and returns a future that waits until the proposal is applied. Raft logs it only if this node
-    /// still leads in the term of the log ID `of_leader`. Any proposal submitted after this call returns is logged after this
-    /// one.
+    /// Submits a proposal to Raft, and returns a future that waits until the proposal is applied. Raft logs
+    /// it only if this node still leads in the term of the log ID `of_leader`. Any proposal submitted after
+    /// this call returns is logged after this one.
     async fn propose_in_term(
         &self,
         (proposal, room): (Proposal, ReservedSpace),

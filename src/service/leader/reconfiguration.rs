@@ -1,4 +1,5 @@
-//! Serves, on the leader, the calls that change the members, the join tickets, the cluster version or the leader.
+//! Serves, on the leader, the calls that change the members, the join tickets, the cluster version or the
+//! leader.
 
 mod addresses;
 pub(crate) mod applications;
@@ -25,7 +26,8 @@ use super::Leader;
 use super::transfer::LeaderTransfer;
 use crate::retry::Attempt;
 
-/// Serves the requests that change members, join tickets, the leader or the cluster version, while this node leads.
+/// Serves the requests that change members, join tickets, the leader or the cluster version, while this node
+/// leads.
 pub struct Reconfiguration {
     pub(crate) changes: Arc<Changes>,
     pub(crate) admissions: Admissions,
@@ -47,15 +49,16 @@ impl Reconfiguration {
         Self { admissions, changes, applications: Applications::default(), transfer }
     }
 
-    /// Writes the members' changed addresses to the Raft membership whenever this node leads. Runs until this future is dropped.
+    /// Writes the members' changed addresses to the Raft membership whenever this node leads. Runs until this
+    /// future is dropped.
     pub fn record_addresses(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             addresses::keep_up_to_date(&self.changes).await;
         })
     }
 
-    /// Serves an administrative request, which changes the members, the join tickets, the cluster version or the leader.
-    /// [`ForwardRequest::is_control_call`] must be true for `request`.
+    /// Serves an administrative request, which changes the members, the join tickets, the cluster version or
+    /// the leader. [`ForwardRequest::is_control_call`] must be true for `request`.
     pub(crate) async fn serve(&self, request: ForwardRequest, bound: Duration) -> Attempt<ForwardReply> {
         let Self { admissions, transfer, .. } = self;
         match request {
@@ -70,8 +73,8 @@ impl Reconfiguration {
             ForwardRequest::Join(call) => {
                 let redeemed = admissions.redeem(&call).await;
                 let joined = match (redeemed, call.info) {
-                    // If the join request includes the node's addresses, that node is already running, so it can be added as a
-                    // learner at once.
+                    // If the join request includes the node's addresses, that node is already running, so it
+                    // can be added as a learner at once.
                     (Attempt::Done(Ok(node_id)), Some(info)) => {
                         let peer = Peer { node_id, info };
                         admissions.replica.peers.forget_conflicting(&peer);
@@ -99,9 +102,9 @@ impl Reconfiguration {
         }
     }
 
-    /// Prepares a membership change that an operator has requested. Checks that the new voters have caught up, and makes sure
-    /// that the members being removed cannot rejoin just by presenting their public keys. The leader's automatic membership
-    /// changes skip these steps.
+    /// Prepares a membership change that an operator has requested. Checks that the new voters have caught
+    /// up, and makes sure that the members being removed cannot rejoin just by presenting their public keys.
+    /// The leader's automatic membership changes skip these steps.
     async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
         promotion::ensure_caught_up(&self.admissions, change).await?;
         self.admissions.bar(&change.remove).await
@@ -114,8 +117,8 @@ impl Reconfiguration {
                 "the leader is transferring the leadership before it is removed as a voter".to_owned(),
             ),
             Ok(false) => {
-                // Record the ID of each member's data directory before the voters change, because a member may vote only with
-                // the data directory that is recorded for it.
+                // Record the ID of each member's data directory before the voters change, because a member
+                // may vote only with the data directory that is recorded for it.
                 self.admissions.note_members().await;
                 departures::change(&self.admissions, change, bound).await
             }

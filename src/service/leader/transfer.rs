@@ -2,11 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - The leadership is transferred only to a responsive voter. If this node chooses the voter, it prefers one that it can
-//!   connect to within `HANDOVER_GREETING_TIMEOUT_MS`.
+//! - The leadership is transferred only to a responsive voter. If this node chooses the voter, it prefers one
+//!   that it can connect to within `HANDOVER_GREETING_TIMEOUT_MS`.
 //! - The caller waits for a new leader no longer than
-//!   [`RaftTimings::quorum_lost_after_ms`](aspen_raft::consensus::timings::RaftTimings). If the node is not stopping, that limit
-//!   is raised to at least `ELECTION_WAIT`.
+//!   [`RaftTimings::quorum_lost_after_ms`](aspen_raft::consensus::timings::RaftTimings). If the node is not
+//!   stopping, that limit is raised to at least `ELECTION_WAIT`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use futures::future::BoxFuture;
 
 use crate::replica::Replica;
 
-/// The timeout for connecting to a voter that is to become the leader. If a voter takes longer, the other voters are tried
-/// first, because writes wait meanwhile.
+/// The timeout for connecting to a voter that is to become the leader. If a voter takes longer, the other
+/// voters are tried first, because writes wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
 
-/// How long a leadership transfer waits for a new leader to be elected. It must allow for slow disks, because four fsyncs pass
-/// before this node learns the winner.
+/// How long a leadership transfer waits for a new leader to be elected. It must allow for slow disks, because
+/// four fsyncs pass before this node learns the winner.
 const ELECTION_WAIT: Duration = Duration::from_secs(10);
 
 /// Transfers this node's leadership.
@@ -34,13 +34,13 @@ pub struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    /// Transfers this node's leadership to the voter `to`, or to the best successor if none is given. Returns the new leader.
-    /// The caller must compare it with `to`, because another voter may win the election.
+    /// Transfers this node's leadership to the voter `to`, or to the best successor if none is given. Returns
+    /// the new leader. The caller must compare it with `to`, because another voter may win the election.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`]. A `KvError` if Raft has stopped, or no leader is
-    /// elected in time.
+    /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`]. A `KvError` if Raft has stopped, or
+    /// no leader is elected in time.
     pub fn transfer(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
         Box::pin(async move {
             let own = self.replica.node_id();
@@ -115,8 +115,8 @@ impl LeaderTransfer {
         })
     }
 
-    /// Chooses the voter that should lead next. If the other voters with healthy disks form a majority, it picks one of them.
-    /// Otherwise it picks the responsive voter with the longest log.
+    /// Chooses the voter that should lead next. If the other voters with healthy disks form a majority, it
+    /// picks one of them. Otherwise it picks the responsive voter with the longest log.
     fn best_successor(&self) -> Option<NodeId> {
         let answering = || {
             let metrics = observe::metrics(&self.replica.raft);
@@ -146,11 +146,12 @@ impl LeaderTransfer {
         self.replica.disk_reports.unhealthy(Instant::now()).into_keys().collect()
     }
 
-    /// Chooses the next leader among the voters that this node can connect to in time. It tries `best` first, and then the next
-    /// best voters that are not in `unfit`. If no voter accepts a connection, it returns `best`.
+    /// Chooses the next leader among the voters that this node can connect to in time. It tries `best` first,
+    /// and then the next best voters that are not in `unfit`. If no voter accepts a connection, it returns
+    /// `best`.
     ///
-    /// The connection is checked because a leadership transfer cannot be withdrawn. A voter that has just come back may already
-    /// be receiving log entries, but still be unable to receive the transfer request.
+    /// The connection is checked because a leadership transfer cannot be withdrawn. A voter that has just
+    /// come back may already be receiving log entries, but still be unable to receive the transfer request.
     pub(crate) async fn reachable_successor(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let mut passed_over = unfit;

@@ -1,12 +1,14 @@
-//! Shares the leader's view with all members. The view says when a majority last confirmed the leader, and how far each member
-//! has replicated the log. A member uses it to tell how stale its own state may be.
+//! Shares the leader's view with all members. The view says when a majority last confirmed the leader, and
+//! how far each member has replicated the log. A member uses it to tell how stale its own state may be.
 //!
-//! A follower can poll the leader for the view. It then counts the age of its state from just before it sent the poll. So a
-//! delayed answer makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
+//! A follower can poll the leader for the view. It then counts the age of its state from just before it sent
+//! the poll. So a delayed answer makes the state look older, and never younger. Heartbeats carry the same
+//! view (`consensus/carried_view.rs`).
 //!
 //! # Invariants
 //!
-//! Only one poll is in flight at a time. Each poll is followed by a pause of about one heartbeat interval or more (`poll_pace.rs`).
+//! Only one poll is in flight at a time. Each poll is followed by a pause of about one heartbeat interval or
+//! more (`poll_pace.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,16 +25,16 @@ use openraft::{RaftState, ServerState};
 use crate::millis;
 use crate::replica::Replica;
 
-/// A stale read on the leader updates the leader's record of how fresh its own state is, but at most once in this interval. Each
-/// update queries Raft, so the limit spares most stale reads that query.
+/// A stale read on the leader updates the leader's record of how fresh its own state is, but at most once in
+/// this interval. Each update queries Raft, so the limit spares most stale reads that query.
 const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
 
-/// How long a stale read on the leader waits for Raft to report the commit index. The timeout is needed because Raft does not
-/// answer while it waits for a disk.
+/// How long a stale read on the leader waits for Raft to report the commit index. The timeout is needed
+/// because Raft does not answer while it waits for a disk.
 const OWN_CONFIRMATION_TIMEOUT_MS: u64 = 50;
 
-/// Provides the leader's view: when a majority last confirmed it, and how far each member has replicated the log. A follower uses
-/// the last view that it got from a leader.
+/// Provides the leader's view: when a majority last confirmed it, and how far each member has replicated the
+/// log. A follower uses the last view that it got from a leader.
 pub(crate) struct LeaderViews {
     replica: Arc<Replica>,
     stale_read_count: AtomicU64,
@@ -43,8 +45,8 @@ impl LeaderViews {
         Self { replica, stale_read_count: AtomicU64::new(0) }
     }
 
-    /// Counts a stale read. A follower keeps polling the leader while this count grows, because stale reads must report how old
-    /// the follower's state is.
+    /// Counts a stale read. A follower keeps polling the leader while this count grows, because stale reads
+    /// must report how old the follower's state is.
     pub(crate) fn note_stale_read(&self) {
         self.stale_read_count.fetch_add(1, Ordering::Relaxed);
     }
@@ -53,8 +55,8 @@ impl LeaderViews {
         self.stale_read_count.load(Ordering::Relaxed)
     }
 
-    /// Answers a follower's poll with this leader's view: when a majority last confirmed it, and how far each member has
-    /// replicated the log.
+    /// Answers a follower's poll with this leader's view: when a majority last confirmed it, and how far each
+    /// member has replicated the log.
     pub(crate) async fn leader_view(&self) -> Result<LeaderView, KvError> {
         let unconfirmed = || KvError::NoQuorum {
             waited_ms: 0,
@@ -66,15 +68,15 @@ impl LeaderViews {
         Ok(LeaderView { applied_index, confirmed_ago: confirmed_at.elapsed(), members })
     }
 
-    /// Returns the moment up to which this node's state is known to be current: the state holds every write that was
-    /// acknowledged before then. Returns `None` if no such moment is known.
+    /// Returns the moment up to which this node's state is known to be current: the state holds every write
+    /// that was acknowledged before then. Returns `None` if no such moment is known.
     pub(crate) fn fresh_at(&self) -> Option<Instant> {
         let replica = &self.replica;
         replica.consensus.fresh_at(replica.reader.applied_index())
     }
 
-    /// Returns a member's replication progress. A leader takes it from its own Raft metrics. A follower takes it from the
-    /// leader's last report, and returns empty fields if that report is missing or too old.
+    /// Returns a member's replication progress. A leader takes it from its own Raft metrics. A follower takes
+    /// it from the leader's last report, and returns empty fields if that report is missing or too old.
     pub(crate) fn progress_of(&self, metrics: &Metrics, node_id: NodeId) -> MemberProgress {
         if metrics.state == ServerState::Leader {
             return progress(metrics, node_id);
@@ -88,7 +90,8 @@ impl LeaderViews {
         MemberProgress { last_heard_ms: known.last_heard_ms.map(|ms| ms.saturating_add(ago_ms)), ..known }
     }
 
-    /// If this node leads, advances [`Self::fresh_at`] to the last time that a majority confirmed its leadership.
+    /// If this node leads, advances [`Self::fresh_at`] to the last time that a majority confirmed its
+    /// leadership.
     pub(crate) async fn note_own_confirmation(&self) {
         let Replica { consensus, reader, .. } = &*self.replica;
         let Some((vote, moment)) = confirmation(&self.replica) else { return };
@@ -108,8 +111,9 @@ impl LeaderViews {
     }
 }
 
-/// Refreshes this leader's record of when a majority last confirmed it, and of the members' progress. Stale reads and the next
-/// heartbeats use that record. The update is queued in Raft's task, and this function does not wait for it to run.
+/// Refreshes this leader's record of when a majority last confirmed it, and of the members' progress. Stale
+/// reads and the next heartbeats use that record. The update is queued in Raft's task, and this function does
+/// not wait for it to run.
 pub(crate) async fn renew(replica: &Replica) {
     let Some((vote, confirmed_at)) = confirmation(replica) else { return };
     let taken_at = Instant::now();
@@ -126,8 +130,8 @@ pub(crate) async fn renew(replica: &Replica) {
     queued.await.ok();
 }
 
-/// Returns this leader's vote, and the last time that a majority confirmed its leadership. Returns `None` if this node does not
-/// lead, has not been confirmed, or has not applied an entry of its own term yet.
+/// Returns this leader's vote, and the last time that a majority confirmed its leadership. Returns `None` if
+/// this node does not lead, has not been confirmed, or has not applied an entry of its own term yet.
 fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
     let (confirmed_at, vote) = observe::with_metrics(&replica.raft, |metrics| {
         // Once an entry of this leader is applied, so are all entries that earlier leaders committed.
@@ -145,11 +149,11 @@ fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
     Some((vote, confirmed_at))
 }
 
-/// Returns the highest log index that any member may have applied while this node leads with `vote`. Returns `None` if this
-/// node's vote has changed.
+/// Returns the highest log index that any member may have applied while this node leads with `vote`. Returns
+/// `None` if this node's vote has changed.
 ///
-/// The result can exceed the leader's own applied index. A follower may apply an entry and answer its clients before the leader
-/// applies that entry, and even before Raft's metrics show it as committed.
+/// The result can exceed the leader's own applied index. A follower may apply an entry and answer its clients
+/// before the leader applies that entry, and even before Raft's metrics show it as committed.
 fn visible_index(state: &RaftState<TypeConfig>, consensus: &ConsensusState, vote: Vote) -> Option<u64> {
     let committed = state.local_committed().filter(|_| *state.vote_ref() == vote)?;
     Some(committed.index).max(consensus.announced.index_under(vote.leader_id()))

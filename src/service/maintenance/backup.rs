@@ -1,11 +1,12 @@
-//! Streams backups of this node's state. Unless the caller asks for an earlier revision, a backup contains every write that was
-//! acknowledged before the backup was requested.
+//! Streams backups of this node's state. Unless the caller asks for an earlier revision, a backup contains
+//! every write that was acknowledged before the backup was requested.
 //!
 //! # Invariants
 //!
 //! - A node makes at most `BACKUPS_MAX_COUNT` backups at a time.
 //! - A backup is refused or aborted if the disk has no space for it.
-//! - A backup is aborted if its receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] to read a chunk.
+//! - A backup is aborted if its receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] to read a
+//!   chunk.
 
 use std::io;
 use std::sync::Arc;
@@ -28,12 +29,14 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, left};
 
-/// The most backups that a node makes at a time. Each backup reads the whole state, and needs as much disk space as the state.
+/// The most backups that a node makes at a time. Each backup reads the whole state, and needs as much disk
+/// space as the state.
 const BACKUPS_MAX_COUNT: usize = 1;
 
-/// Before a backup starts, its size is normally estimated to check for disk space. That is skipped if the free space is at least
-/// this many times the size of the state file. The factor leaves room for backups in etcd's snapshot format, whose values are
-/// not compressed. A backup that turns out even larger fails before it fills the disk.
+/// Before a backup starts, its size is normally estimated to check for disk space. That is skipped if the
+/// free space is at least this many times the size of the state file. The factor leaves room for backups in
+/// etcd's snapshot format, whose values are not compressed. A backup that turns out even larger fails before
+/// it fills the disk.
 const UNMEASURED_SPACE_FACTOR: u64 = 8;
 
 /// Makes backups of this node's state.
@@ -41,9 +44,9 @@ pub(crate) struct Backups {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
-    /// Whether the last backup failed in mid-stream. If so, the next backup's size is always estimated first, so that a lack of
-    /// space is reported before streaming begins. That matters to clients that ignore HTTP trailers, because they cannot see an
-    /// error in mid-stream.
+    /// Whether the last backup failed in mid-stream. If so, the next backup's size is always estimated first,
+    /// so that a lack of space is reported before streaming begins. That matters to clients that ignore HTTP
+    /// trailers, because they cannot see an error in mid-stream.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -84,8 +87,9 @@ impl Backups {
         self.replica.read_in_time(until, self.replica.reader.catalog(known)).await?.map_err(crate::unreadable)
     }
 
-    /// Waits until the state has all acknowledged writes, and then starts a backup by awaiting `write`. Fails if another backup
-    /// is running, or if the disk lacks space. `measure` computes the backup's size for that check.
+    /// Waits until the state has all acknowledged writes, and then starts a backup by awaiting `write`. Fails
+    /// if another backup is running, or if the disk lacks space. `measure` computes the backup's size for
+    /// that check.
     async fn run(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
@@ -95,8 +99,9 @@ impl Backups {
         let permit = Arc::new(permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?);
         let until = deadline();
         self.state.await_linearizable(until).await?;
-        // The check for disk space is abandoned at the deadline, because the client would not wait longer. The backup then
-        // begins without an estimate of its size. If it is too large, it fails before it fills the disk.
+        // The check for disk space is abandoned at the deadline, because the client would not wait longer.
+        // The backup then begins without an estimate of its size. If it is too large, it fails before it
+        // fills the disk.
         let checked =
             tokio::time::timeout(left(until), self.ensure_space_for_backup(measure, permit.clone()));
         checked.await.unwrap_or(Ok(()))?;
@@ -118,15 +123,15 @@ impl Backups {
         let space = self.replica.disk.space().clone();
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let checked = runtime::blocking(move || {
-            // This blocking task holds the backup's permit, because its scan of the state may outlive the request. The permit
-            // keeps a retried request from starting a second scan meanwhile.
+            // This blocking task holds the backup's permit, because its scan of the state may outlive the
+            // request. The permit keeps a retried request from starting a second scan meanwhile.
             let _permit = permit;
             let file_bytes = reader.file_bytes()?;
             if !has_failed && space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
                 return Ok(Ok(()));
             }
-            // Compute the backup's real size, because after deletes it may be much smaller than the state file. That reads the
-            // whole state, so for a large file, use the file's size instead.
+            // Compute the backup's real size, because after deletes it may be much smaller than the state
+            // file. That reads the whole state, so for a large file, use the file's size instead.
             let bytes = match file_bytes <= SNAPSHOT_MEASURE_MAX_BYTES {
                 true => measure(&reader)?,
                 false => file_bytes,
@@ -146,8 +151,8 @@ fn failed(error: io::Error) -> KvError {
     KvError::Storage { reason: error.to_string() }
 }
 
-/// Spawns a task that forwards a backup's chunks to the returned stream. The task fails if the stream's receiver reads no chunk
-/// for the duration `bound`. It releases `permit` when it ends.
+/// Spawns a task that forwards a backup's chunks to the returned stream. The task fails if the stream's
+/// receiver reads no chunk for the duration `bound`. It releases `permit` when it ends.
 fn stream_with_timeout(
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     permit: Arc<OwnedSemaphorePermit>,

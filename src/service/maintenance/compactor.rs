@@ -1,5 +1,5 @@
-//! Limits how much revision history is kept. The leader compacts old revisions, which makes them unreadable. It then purges
-//! them, which deletes their data. It also purges revisions that clients have compacted.
+//! Limits how much revision history is kept. The leader compacts old revisions, which makes them unreadable.
+//! It then purges them, which deletes their data. It also purges revisions that clients have compacted.
 
 mod retention;
 mod stored_ages;
@@ -19,31 +19,31 @@ use self::retention::{Extent, Retention, over_count};
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
 
-/// The longest time that a compaction request waits for the compacted history to be deleted. If time runs out, the leader
-/// deletes the remaining history in the background.
+/// The longest time that a compaction request waits for the compacted history to be deleted. If time runs
+/// out, the leader deletes the remaining history in the background.
 pub const COMPACT_WAIT_MS: u64 = 20_000;
 
 const _: () = assert!(COMPACT_WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// By default, automatic compaction keeps all history that is younger than this. That covers Kubernetes, which compacts every 5
-/// minutes and expects up to 10 minutes of history.
+/// By default, automatic compaction keeps all history that is younger than this. That covers Kubernetes,
+/// which compacts every 5 minutes and expects up to 10 minutes of history.
 pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// How many purge steps (log entries that delete compacted history) are proposed concurrently while many small rows remain to be
-/// deleted. With one step per round trip, a cluster across distant sites would delete only 10,000 rows a second. The cost is
-/// that other writes are delayed by some tens of milliseconds.
+/// How many purge steps (log entries that delete compacted history) are proposed concurrently while many
+/// small rows remain to be deleted. With one step per round trip, a cluster across distant sites would delete
+/// only 10,000 rows a second. The cost is that other writes are delayed by some tens of milliseconds.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
-/// Minimum backlog, in purge steps, at which the steps are proposed concurrently. A purge step is a log entry that deletes a
-/// part of the compacted history. With a smaller backlog, some concurrent steps would be unnecessary, and each of those would
-/// scan the compacted revision's changes again. The value is twice `PURGE_IN_FLIGHT_COUNT`, because a second node may be purging
-/// at the same time.
+/// Minimum backlog, in purge steps, at which the steps are proposed concurrently. A purge step is a log entry
+/// that deletes a part of the compacted history. With a smaller backlog, some concurrent steps would be
+/// unnecessary, and each of those would scan the compacted revision's changes again. The value is twice
+/// `PURGE_IN_FLIGHT_COUNT`, because a second node may be purging at the same time.
 const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
-/// Compacts the history down to `keep_revisions` revisions whenever it exceeds that number by more than 10%, regardless of age
-/// and size. Acts only while this node leads. Runs until this future is dropped.
+/// Compacts the history down to `keep_revisions` revisions whenever it exceeds that number by more than 10%,
+/// regardless of age and size. Acts only while this node leads. Runs until this future is dropped.
 pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut checks = Checks::new(&state);
@@ -56,8 +56,9 @@ pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFutu
     })
 }
 
-/// Compacts the history by age, while this node leads. History younger than `min_age` is kept unless a disk needs the space.
-/// Older history is compacted when it exceeds a limit on revisions or on bytes. Runs until this future is dropped.
+/// Compacts the history by age, while this node leads. History younger than `min_age` is kept unless a disk
+/// needs the space. Older history is compacted when it exceeds a limit on revisions or on bytes. Runs until
+/// this future is dropped.
 pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (sender, receiver) = oneshot::channel();
@@ -86,7 +87,8 @@ async fn compact_by_age(
         if let Ok(ages) = stored_ages.try_recv() {
             retention.inherit(ages);
         }
-        // Followers also record when they first saw each revision, so that a new leader knows the age of the history.
+        // Followers also record when they first saw each revision, so that a new leader knows the age of the
+        // history.
         retention.note(extent.newest);
         if !checks.leads() {
             continue;
@@ -112,11 +114,11 @@ async fn compact_by_age(
     }
 }
 
-/// Returns the smallest reserve of any member's disk that is short of space, or `None` if no disk is short. A disk's reserve is
-/// the number of bytes that it keeps free for deletes and compaction.
+/// Returns the smallest reserve of any member's disk that is short of space, or `None` if no disk is short. A
+/// disk's reserve is the number of bytes that it keeps free for deletes and compaction.
 fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
-    // Count the leader's own disk as short of space well before it is full, while it still accepts writes and still has space
-    // for the next snapshot.
+    // Count the leader's own disk as short of space well before it is full, while it still accepts writes and
+    // still has space for the next snapshot.
     let state_bytes = state.replica.reader().last_file_bytes();
     let own = state.replica.disk.space().last_measurement();
     let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
@@ -130,8 +132,8 @@ fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
 struct Checks<'s> {
     state: &'s ReplicatedState,
     ticks: tokio::time::Interval,
-    /// The revision up to which this node, as leader, has finished deleting the compacted history. It is reset to `None` when
-    /// the node stops leading.
+    /// The revision up to which this node, as leader, has finished deleting the compacted history. It is
+    /// reset to `None` when the node stops leading.
     purged: Option<Revision>,
 }
 
@@ -171,7 +173,8 @@ impl<'s> Checks<'s> {
     }
 }
 
-/// Deletes all compacted history, by proposing `HistoryPurge` entries until none is left. Each entry deletes a part of it.
+/// Deletes all compacted history, by proposing `HistoryPurge` entries until none is left. Each entry deletes
+/// a part of it.
 pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError> {
     loop {
         for _ in 0..PURGE_BACKLOG_STEPS {
@@ -181,8 +184,8 @@ pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError
         }
         while state.replica.reader().has_purge_backlog(PURGE_BACKLOG_STEPS).await.map_err(unreadable)? {
             let more = try_join_all((0..PURGE_IN_FLIGHT_COUNT).map(|_| purge_step(state))).await?;
-            // Stop when a step's reply says that nothing is left. This node's own state may lag, and still show history that is
-            // purged already.
+            // Stop when a step's reply says that nothing is left. This node's own state may lag, and still
+            // show history that is purged already.
             if more.contains(&false) {
                 break;
             }
@@ -190,14 +193,15 @@ pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError
     }
 }
 
-/// Proposes one log entry that deletes a part of the compacted history. Returns whether more compacted history remains.
+/// Proposes one log entry that deletes a part of the compacted history. Returns whether more compacted
+/// history remains.
 async fn purge_step(state: &ReplicatedState) -> Result<bool, KvError> {
     let reply = state.run(Request::new(HistoryPurge {}), deadline()).await?;
     Ok(matches!(reply.outcome, Some(Outcome::HistoryPurge(HistoryPurgeReply { more: true }))))
 }
 
-/// Deletes the compacted history, and returns when that is done, fails, or has taken `COMPACT_WAIT_MS`. The leader deletes any
-/// remainder in the background.
+/// Deletes the compacted history, and returns when that is done, fails, or has taken `COMPACT_WAIT_MS`. The
+/// leader deletes any remainder in the background.
 pub(crate) async fn await_purge(state: &ReplicatedState) {
     let bound = Duration::from_millis(COMPACT_WAIT_MS);
     if !matches!(tokio::time::timeout(bound, purge_history(state)).await, Ok(Ok(()))) {

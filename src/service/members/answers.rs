@@ -1,9 +1,10 @@
-//! How a running node answers the other initial members during a bootstrap, and machines that ask for a new node ID.
+//! How a running node answers the other initial members during a bootstrap, and machines that ask for a new
+//! node ID.
 //!
 //! # Invariants
 //!
-//! A machine's request for a new ID (an application) is passed to the leader only if this member knows the machine's public key
-//! or join ticket.
+//! A machine's request for a new ID (an application) is passed to the leader only if this member knows the
+//! machine's public key or join ticket.
 
 use aspen_membership::application::{Answer, ApplyCall, Decision};
 use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView, ensure_agrees};
@@ -17,8 +18,8 @@ use futures::future::BoxFuture;
 use super::facts::has_log;
 use crate::Services;
 
-/// Returns what this node knows about the bootstrap of its cluster. `founders` lists the cluster's initial members if this node
-/// is one of them, and is `None` otherwise.
+/// Returns what this node knows about the bootstrap of its cluster. `founders` lists the cluster's initial
+/// members if this node is one of them, and is `None` otherwise.
 pub async fn bootstrap_view(
     raft: &RaftHandle,
     metadata: &Metadata,
@@ -55,14 +56,16 @@ pub async fn agree(
 pub struct Machine {
     /// The public key with which the machine has authenticated.
     pub key: PublicKey,
-    /// Whether this node has ever known the public key `key` as the key of a cluster member, now or in the past.
+    /// Whether this node has ever known the public key `key` as the key of a cluster member, now or in the
+    /// past.
     pub was_member: bool,
     /// Whether this node's settings list `key` among the members.
     pub is_listed: bool,
 }
 
-/// Builds the answer to a machine that asks about this node's cluster. The answer has the cluster ID, whether there is a leader,
-/// and whether this node knows the machine's public key. It is `NoCluster` if this node belongs to no cluster yet.
+/// Builds the answer to a machine that asks about this node's cluster. The answer has the cluster ID, whether
+/// there is a leader, and whether this node knows the machine's public key. It is `NoCluster` if this node
+/// belongs to no cluster yet.
 pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Answer {
     let replica = &services.replica;
     let Some(cluster_id) =
@@ -78,8 +81,9 @@ pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Ans
     Answer::Cluster { cluster_id, has_leader: replica.has_leader(), knows_caller }
 }
 
-/// Answers a machine's request for a new node ID. `given` is the ID of the cluster that the machine wants to join. The returned
-/// answer has an empty member list, which the transport fills in if the machine is admitted.
+/// Answers a machine's request for a new node ID. `given` is the ID of the cluster that the machine wants to
+/// join. The returned answer has an empty member list, which the transport fills in if the machine is
+/// admitted.
 pub fn application<'a>(
     services: &'a Services,
     metadata: &'a Metadata,

@@ -12,16 +12,16 @@ use aspen_store::metadata::Metadata;
 
 use crate::replica::Replica;
 
-/// The code of the finding (a problem that `aspen doctor` shows) that explains why this node is still waiting to join its
-/// cluster. The same string is the key under which the node stores that finding.
+/// The code of the finding (a problem that `aspen doctor` shows) that explains why this node is still waiting
+/// to join its cluster. The same string is the key under which the node stores that finding.
 pub const WAITS_TO_JOIN: &str = "waits_to_join";
 
-/// After this long without hearing a leader, a node asks the cluster whether it is still a member. The time is longer than an
-/// election takes.
+/// After this long without hearing a leader, a node asks the cluster whether it is still a member. The time
+/// is longer than an election takes.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(3);
 
-/// Builds a running node's request for a new node ID, or returns `None` if the node has no reason to ask. `fresh` is the random
-/// number (incarnation) that would identify its new data directory.
+/// Builds a running node's request for a new node ID, or returns `None` if the node has no reason to ask.
+/// `fresh` is the random number (incarnation) that would identify its new data directory.
 pub async fn application(
     replica: &Replica,
     metadata: &Metadata,
@@ -30,9 +30,9 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
-    // Check whether this node is merely suspected of being a copy. After a quick restart, another member may still receive
-    // messages from this node's previous process, and so refuse the new process as a second copy. Such a refusal does not prove
-    // that this node's disk was rolled back.
+    // Check whether this node is merely suspected of being a copy. After a quick restart, another member may
+    // still receive messages from this node's previous process, and so refuse the new process as a second
+    // copy. Such a refusal does not prove that this node's disk was rolled back.
     let may_be_copy = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
     if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;
@@ -66,12 +66,12 @@ pub async fn application(
     })
 }
 
-/// Records the leader's decision on this node's request for a new node ID. If the decision keeps the node from joining, the
-/// reason is logged, and shown in the node's status and by `aspen doctor`. Also records whether the decision means that this
-/// node was removed.
+/// Records the leader's decision on this node's request for a new node ID. If the decision keeps the node
+/// from joining, the reason is logged, and shown in the node's status and by `aspen doctor`. Also records
+/// whether the decision means that this node was removed.
 pub fn note(replica: &Replica, decision: &Decision) {
-    // Treat this node as removed only if it has a Raft log. A node without a log has merely taken its ID from its settings, so
-    // the member that was removed was an earlier node with the same ID.
+    // Treat this node as removed only if it has a Raft log. A node without a log has merely taken its ID from
+    // its settings, so the member that was removed was an earlier node with the same ID.
     let has_log = observe::with_metrics(&replica.raft, observe::is_initialized);
     let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
     replica.is_told_removed.store(has_log && is_removed, Ordering::Release);

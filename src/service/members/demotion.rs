@@ -1,8 +1,9 @@
-//! Refuses a request to demote a learner that the leader is about to promote. Such a request would otherwise report success but
-//! have no effect.
+//! Refuses a request to demote a learner that the leader is about to promote. Such a request would otherwise
+//! report success but have no effect.
 //!
-//! A demotion request lists only the voters that are to remain. If that list equals the current voters, the node to demote must
-//! be a learner, but the request does not say which one. So it is refused if any learner is about to be promoted.
+//! A demotion request lists only the voters that are to remain. If that list equals the current voters, the
+//! node to demote must be a learner, but the request does not say which one. So it is refused if any learner
+//! is about to be promoted.
 
 use aspen_membership::reconciler::view::Seen;
 use aspen_model::{ClusterError, MembershipChange};
@@ -12,8 +13,9 @@ use aspen_store::mvcc::error::StateError;
 use crate::replica::Replica;
 use crate::unreadable;
 
-/// Refuses a membership change that only lists the current voters again, if some learner is about to become a voter. The
-/// operator may have meant the change to demote that learner, but it would not prevent the promotion.
+/// Refuses a membership change that only lists the current voters again, if some learner is about to become a
+/// voter. The operator may have meant the change to demote that learner, but it would not prevent the
+/// promotion.
 ///
 /// # Errors
 ///
@@ -32,7 +34,8 @@ pub(super) fn ensure_effective(replica: &Replica, change: &MembershipChange) -> 
 ///
 /// - it asked to become a voter when it joined;
 /// - it replaces a voter;
-/// - it lost its vote during an automatic move of its machine to a new node ID (a healing), and that move was interrupted.
+/// - it lost its vote during an automatic move of its machine to a new node ID (a healing), and that move was
+///   interrupted.
 fn has_future_voter(replica: &Replica) -> Result<bool, StateError> {
     let members = observe::with_metrics(&replica.raft, |metrics| metrics.membership_config.clone());
     let votes = |id| members.voter_ids().any(|voter| voter == id);

@@ -1,5 +1,5 @@
-//! Gathers facts about this node for the state machine in [`aspen_membership::entry`], which decides how the node joins or
-//! rejoins its cluster.
+//! Gathers facts about this node for the state machine in [`aspen_membership::entry`], which decides how the
+//! node joins or rejoins its cluster.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use futures::future::BoxFuture;
 use super::applicant::{WAITS_TO_JOIN, application};
 use crate::replica::Replica;
 
-/// Builds a `Directory`, a summary of this node's data directory, from `metadata`. The node's secret is left out.
+/// Builds a `Directory`, a summary of this node's data directory, from `metadata`. The node's secret is left
+/// out.
 pub fn directory(metadata: &Metadata) -> Directory {
     let roster = metadata.roster();
     Directory {
@@ -30,8 +31,9 @@ pub fn directory(metadata: &Metadata) -> Directory {
     }
 }
 
-/// Gathers the facts that decide whether a running node must join or rejoin its cluster. The caller fills in the field
-/// `connected`. `fresh` is the random number (incarnation) that would identify a new data directory.
+/// Gathers the facts that decide whether a running node must join or rejoin its cluster. The caller fills in
+/// the field `connected`. `fresh` is the random number (incarnation) that would identify a new data
+/// directory.
 pub fn observation<'a>(
     replica: &'a Replica,
     metadata: &'a Metadata,
@@ -55,9 +57,9 @@ pub fn observation<'a>(
                 .former_ids()
                 .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
         };
-        // A proof is evidence that excludes a node from the cluster, such as evidence of a rolled-back disk. Take the proofs
-        // from the in-memory copy in `guard`, which collects them, instead of from disk. They then count even if saving them has
-        // failed.
+        // A proof is evidence that excludes a node from the cluster, such as evidence of a rolled-back disk.
+        // Take the proofs from the in-memory copy in `guard`, which collects them, instead of from disk. They
+        // then count even if saving them has failed.
         let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
         Observation {
             directory: Directory { proofs, ..directory(metadata) },
@@ -76,14 +78,15 @@ pub fn observation<'a>(
     })
 }
 
-/// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right after a start. If
-/// Raft has stopped, the result is true, so that the node is not mistaken for a new one.
+/// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right
+/// after a start. If Raft has stopped, the result is true, so that the node is not mistaken for a new one.
 pub(super) async fn has_log(raft: &RaftHandle) -> bool {
     observe::with_metrics(raft, observe::is_initialized) || raft.is_initialized().await.unwrap_or(true)
 }
 
 impl Replica {
-    /// Sets this node's current step in joining its cluster. The step is appended to the node's status message.
+    /// Sets this node's current step in joining its cluster. The step is appended to the node's status
+    /// message.
     pub fn show_entry_state(&self, state: State) {
         *self.entry.lock().expect("no code panics while it holds this lock") = state;
     }

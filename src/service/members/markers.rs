@@ -1,11 +1,12 @@
-//! Marker files that stop a node from getting a new node ID for its data directory. A directory is marked if it has diverged (it
-//! holds committed writes that its cluster lacks), or is a copy of another node's directory.
+//! Marker files that stop a node from getting a new node ID for its data directory. A directory is marked if
+//! it has diverged (it holds committed writes that its cluster lacks), or is a copy of another node's
+//! directory.
 //!
-//! The files are needed because neither condition stays detectable. A leader can detect divergence only until it purges its log,
-//! and can detect a copy only while the original node runs.
+//! The files are needed because neither condition stays detectable. A leader can detect divergence only until
+//! it purges its log, and can detect a copy only while the original node runs.
 //!
-//! Each file holds the cluster ID. So a marker no longer applies after `aspen-node recover` has created a new cluster, which has
-//! another ID.
+//! Each file holds the cluster ID. So a marker no longer applies after `aspen-node recover` has created a new
+//! cluster, which has another ID.
 
 use std::io;
 use std::path::Path;
@@ -28,8 +29,8 @@ fn file_of(marker: Marker) -> &'static str {
 /// Those of the disk, with the path.
 pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId) -> io::Result<()> {
     let path = dir.join(file_of(marker));
-    // If the marker exists already, sync it anyway. It may have been written by a release that did not sync it, or by a process
-    // that was killed before the sync.
+    // If the marker exists already, sync it anyway. It may have been written by a release that did not sync
+    // it, or by a process that was killed before the sync.
     let written = match cluster_in(disk, &path).is_ok_and(|found| found == Some(cluster_id)) {
         true => disk.open(&path).and_then(|file| file.sync()).and_then(|()| disk.sync_dir(dir)),
         false => disk::replace_file(disk, &path, cluster_id.to_string().as_bytes()),

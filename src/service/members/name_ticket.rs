@@ -1,7 +1,8 @@
-//! Serves nodes that join by host name. A member issues a join ticket to such a node once the node has proved that it knows the
-//! cluster secret.
+//! Serves nodes that join by host name. A member issues a join ticket to such a node once the node has proved
+//! that it knows the cluster secret.
 //!
-//! If another member had that host name before, the leader automatically replaces that member with the new node.
+//! If another member had that host name before, the leader automatically replaces that member with the new
+//! node.
 
 use std::sync::Arc;
 
@@ -18,14 +19,15 @@ use futures::future::BoxFuture;
 use super::{RaftCluster, facts};
 use crate::Services;
 
-/// Lifetime of a join ticket that is issued to a node that joins by host name. It is ample: the node redeems the ticket at once,
-/// and retries for a minute.
+/// Lifetime of a join ticket that is issued to a node that joins by host name. It is ample: the node redeems
+/// the ticket at once, and retries for a minute.
 const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
 
 /// The user name under which the audit log records tickets for nodes that join by host name.
 const AUDIT_USER: &str = "cluster secret";
 
-/// Issues join tickets to nodes that join by host name, and records which public key belongs to each host name.
+/// Issues join tickets to nodes that join by host name, and records which public key belongs to each host
+/// name.
 #[derive(Clone)]
 pub struct NameTickets {
     /// The cluster controller through which the join tickets are issued.
@@ -37,20 +39,22 @@ pub struct NameTickets {
 }
 
 impl NameTickets {
-    /// Answers another node that has contacted this node by host name. The answer says whether this node is a member of a
-    /// cluster, is ready to bootstrap one, or neither.
+    /// Answers another node that has contacted this node by host name. The answer says whether this node is a
+    /// member of a cluster, is ready to bootstrap one, or neither.
     ///
     /// # Errors
     ///
-    /// The reason why this node refuses to answer, for example that `aspen-node recover` has replaced its cluster.
+    /// The reason why this node refuses to answer, for example that `aspen-node recover` has replaced its
+    /// cluster.
     pub async fn affiliation(&self, settings: &Settings) -> Result<Affiliation, NameRefusal> {
         self.ensure_serving()?;
         let has_log = facts::has_log(&self.services.replica.raft).await;
         names::affiliation(settings, facts::directory(&self.metadata), has_log)
     }
 
-    /// Issues a join ticket to the node with host name `name` and public key `key`. `hash` is the hash of the ticket's secret.
-    /// `holders` are the public keys that the members have on record for that host name, as collected by the joining node.
+    /// Issues a join ticket to the node with host name `name` and public key `key`. `hash` is the hash of the
+    /// ticket's secret. `holders` are the public keys that the members have on record for that host name, as
+    /// collected by the joining node.
     ///
     /// # Errors
     ///
@@ -68,13 +72,13 @@ impl NameTickets {
                 return Err(NameRefusal::NotListed(name));
             }
             holders.extend(self.metadata.roster().keys.get(&name));
-            // The list of tickets is not used. The call is made because it is a linearizable read, which ensures that the
-            // membership and the removed keys read below are current.
+            // The list of tickets is not used. The call is made because it is a linearizable read, which
+            // ensures that the membership and the removed keys read below are current.
             self.cluster.tickets().await?;
             let is_barred = self.is_barred(key).map_err(failed)?;
-            // Also add the public key of each member that the replicated state records under this host name. This node's local
-            // table of names and keys may be outdated. If another machine has taken over the name, the table shows that only
-            // after this node next polls the host names.
+            // Also add the public key of each member that the replicated state records under this host name.
+            // This node's local table of names and keys may be outdated. If another machine has taken over
+            // the name, the table shows that only after this node next polls the host names.
             let is_recorded = |key: &PublicKey| {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();
                 machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
@@ -89,9 +93,9 @@ impl NameTickets {
         })
     }
 
-    /// Updates this node's on-disk table that maps each host name in `settings` to a public key. `leads` has the public key of
-    /// the node that answered at each host name. If a name's stored key belongs to a cluster member, it is not replaced, unless
-    /// members have swapped their host names.
+    /// Updates this node's on-disk table that maps each host name in `settings` to a public key. `leads` has
+    /// the public key of the node that answered at each host name. If a name's stored key belongs to a
+    /// cluster member, it is not replaced, unless members have swapped their host names.
     ///
     /// # Errors
     ///

@@ -1,15 +1,16 @@
-//! The reconciler: while this node leads, it changes the membership to match the members' settings and the operators' requests
-//! (ADR 0056).
+//! The reconciler: while this node leads, it changes the membership to match the members' settings and the
+//! operators' requests (ADR 0056).
 //!
-//! It works in rounds. Each round reads a `View` of the cluster, and takes at most one step, such as a promotion. The functions
-//! `next_step` and `verdict` decide from that view alone, so a new leader continues where the previous one stopped. The Raft
-//! actor runs the rounds. It also runs all membership changes one at a time, whether they come from the reconciler or from an
-//! operator.
+//! It works in rounds. Each round reads a `View` of the cluster, and takes at most one step, such as a
+//! promotion. The functions `next_step` and `verdict` decide from that view alone, so a new leader continues
+//! where the previous one stopped. The Raft actor runs the rounds. It also runs all membership changes one at
+//! a time, whether they come from the reconciler or from an operator.
 //!
 //! # Invariants
 //!
 //! - A view includes all entries that earlier leaders committed, and its membership is committed.
-//! - A member is removed because of the members' settings only if the members reported those settings in the same round.
+//! - A member is removed because of the members' settings only if the members reported those settings in the
+//!   same round.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,27 +39,29 @@ mod observation;
 /// Pause between two rounds, in each of which the leader checks whether the membership needs a change.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the reconciler waits before it completes a half-finished membership change. The wait is needed because the request
-/// that began the change may still be running. It is slightly less than `ROUND_INTERVAL`, so that it is over by the reconciler's
-/// next round, even if that round begins early.
+/// How long the reconciler waits before it completes a half-finished membership change. The wait is needed
+/// because the request that began the change may still be running. It is slightly less than `ROUND_INTERVAL`,
+/// so that it is over by the reconciler's next round, even if that round begins early.
 const COMPLETION_DELAY: Duration = Duration::from_millis(450);
 
-/// How often the reconciler polls the members while it is idle: no membership change is due, and no member has become responsive
-/// or unresponsive.
+/// How often the reconciler polls the members while it is idle: no membership change is due, and no member
+/// has become responsive or unresponsive.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Pause after one of the reconciler's membership changes has failed. It gives changes that operators have requested a chance to run.
+/// Pause after one of the reconciler's membership changes has failed. It gives changes that operators have
+/// requested a chance to run.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The name under which the reconciler stores the problems (findings) that it detects. `aspen doctor` shows them.
+/// The name under which the reconciler stores the problems (findings) that it detects. `aspen doctor` shows
+/// them.
 const SOURCE: &str = "reconciler";
 
-/// A callback that asks the members for their status reports, and returns them by node ID. A report has a member's settings,
-/// applied index and disk status. The callback must finish within a second.
+/// A callback that asks the members for their status reports, and returns them by node ID. A report has a
+/// member's settings, applied index and disk status. The callback must finish within a second.
 pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Report>> + Send + Sync>;
 
-/// Runs a reconciler (the leader's loop that changes the membership) until this future is dropped. This variant needs no Raft
-/// actor. It also does not poll the members, so it works without their reports.
+/// Runs a reconciler (the leader's loop that changes the membership) until this future is dropped. This
+/// variant needs no Raft actor. It also does not poll the members, so it works without their reports.
 pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
     let mut reconciler = Reconciler::new(services, Arc::new(|| Box::pin(async { BTreeMap::new() })));
     Box::pin(async move {
@@ -68,7 +71,8 @@ pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Brings the membership in line with the members' settings and the operators' requests, while this node leads.
+/// Brings the membership in line with the members' settings and the operators' requests, while this node
+/// leads.
 pub struct Reconciler {
     services: Services,
     poll: Poll,
@@ -76,15 +80,16 @@ pub struct Reconciler {
     tenure: Tenure,
 }
 
-/// The reconciler's state for one term of leadership. It is reset when the term changes or this node stops leading.
+/// The reconciler's state for one term of leadership. It is reset when the term changes or this node stops
+/// leading.
 #[derive(Default)]
 struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// Lets rounds skip polling the members while nothing needs to change. A round that finds nothing to do sets it to the
-    /// membership's log ID, each member's responsiveness, and a deadline. Polling resumes when the membership or a member's
-    /// responsiveness changes, or the deadline passes.
+    /// Lets rounds skip polling the members while nothing needs to change. A round that finds nothing to do
+    /// sets it to the membership's log ID, each member's responsiveness, and a deadline. Polling resumes when
+    /// the membership or a member's responsiveness changes, or the deadline passes.
     idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
     /// The next membership change or leadership transfer to make, and the time at which it first became due.
     due: Option<(Step, Instant)>,
@@ -98,8 +103,8 @@ impl Reconciler {
         Self { services, poll, started_at: Instant::now(), tenure: Tenure::default() }
     }
 
-    /// Runs one round. If this node leads, it makes the membership change or leadership transfer that is due, if any. Then it
-    /// waits until it is time for the next round.
+    /// Runs one round. If this node leads, it makes the membership change or leadership transfer that is due,
+    /// if any. Then it waits until it is time for the next round.
     pub fn round(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Services { replica, reconfiguration, .. } = self.services.clone();
@@ -134,8 +139,8 @@ impl Reconciler {
         version::raise(admissions).await;
         let pending = reconfiguration.applications.take();
         if !pending.is_empty() {
-            // Confirm the leadership before answering the requests for node IDs. A deposed leader would decide them from an
-            // outdated membership.
+            // Confirm the leadership before answering the requests for node IDs. A deposed leader would
+            // decide them from an outdated membership.
             state.await_linearizable(deadline()).await?;
         } else if self.is_idle() {
             return Ok(());
@@ -161,8 +166,8 @@ impl Reconciler {
         let until = Instant::now() + IDLE_POLL_INTERVAL;
         self.tenure.idle =
             self.tenure.due.is_none().then(|| (*metrics.membership_config.log_id(), contacts, until));
-        // An operator's change that is still running looks the same as an interrupted one. So give it a moment to finish before
-        // the reconciler completes it.
+        // An operator's change that is still running looks the same as an interrupted one. So give it a
+        // moment to finish before the reconciler completes it.
         let is_overdue =
             |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= COMPLETION_DELAY;
         let Some((step, _)) = self.tenure.due.clone().filter(is_overdue) else { return Ok(()) };
@@ -254,7 +259,8 @@ pub fn count_step(kind: &'static str) {
     metrics::counter!("aspen_automatic_steps_total", "step" => kind).increment(1);
 }
 
-/// Whether this leader has applied the latest membership entry, and every entry that earlier leaders committed.
+/// Whether this leader has applied the latest membership entry, and every entry that earlier leaders
+/// committed.
 fn is_settled(metrics: &Metrics) -> bool {
     metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
         && metrics.last_applied >= *metrics.membership_config.log_id()

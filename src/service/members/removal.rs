@@ -1,7 +1,8 @@
-//! Detects that this node was removed from its cluster, by noticing that the other voters reject its connections.
+//! Detects that this node was removed from its cluster, by noticing that the other voters reject its
+//! connections.
 //!
-//! A removed node receives no more entries, so its own log may never show the removal. The node must still stop campaigning, and
-//! tell its operator why.
+//! A removed node receives no more entries, so its own log may never show the removal. The node must still
+//! stop campaigning, and tell its operator why.
 //!
 //! # Invariants
 //!
@@ -23,12 +24,12 @@ use crate::replica::Replica;
 /// Pause between two checks whether the other members still admit this node.
 const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
 
-/// Pause before this node connects once more to the members that rejected it. If this node has just joined, they may not have
-/// known yet that it is a member.
+/// Pause before this node connects once more to the members that rejected it. If this node has just joined,
+/// they may not have known yet that it is a member.
 const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 
-/// Periodically checks whether the other voters still accept this node's connections, and marks this node as removed if a
-/// majority of them does not. Runs until this future is dropped.
+/// Periodically checks whether the other voters still accept this node's connections, and marks this node as
+/// removed if a majority of them does not. Runs until this future is dropped.
 pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = aspen_raft::ticks::every(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
@@ -42,8 +43,8 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                 by => by,
             };
             let guard = replica.peers.guard();
-            // A removal that this node has recorded on disk counts too, even if no member rejects it now. Relay servers refuse a
-            // removed node, so after a restart it may not reach any member at all.
+            // A removal that this node has recorded on disk counts too, even if no member rejects it now.
+            // Relay servers refuse a removed node, so after a restart it may not reach any member at all.
             let is_removed = by.is_some() || guard.as_ref().is_some_and(|guard| guard.was_removed());
             replica.removed.store(is_removed, Ordering::Release);
             if let Some(guard) = guard.filter(|_| is_removed != before || is_first) {
@@ -67,8 +68,8 @@ fn join(nodes: &BTreeSet<NodeId>) -> String {
     format!("nodes {}", observe::format_ids(nodes.iter().copied()))
 }
 
-/// Connects to the voters if this node is a learner and hears no leader, to find out whether it was removed. A learner never
-/// campaigns, so it would otherwise open no connection for the voters to reject.
+/// Connects to the voters if this node is a learner and hears no leader, to find out whether it was removed.
+/// A learner never campaigns, so it would otherwise open no connection for the voters to reject.
 async fn greet_voters_if_leaderless(replica: &Replica) {
     let silent_after = Duration::from_millis(replica.timings.quorum_lost_after_ms());
     let voters: Vec<NodeId> = observe::with_metrics(&replica.raft, |metrics| {
@@ -80,8 +81,9 @@ async fn greet_voters_if_leaderless(replica: &Replica) {
     }
 }
 
-/// Pauses, and then connects again to the members in `by`, which have rejected this node. They may not have known yet that it
-/// had joined. Returns the members that still reject it, if they are a majority of the other voters.
+/// Pauses, and then connects again to the members in `by`, which have rejected this node. They may not have
+/// known yet that it had joined. Returns the members that still reject it, if they are a majority of the
+/// other voters.
 async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
     let peers = &replica.peers;
@@ -89,7 +91,8 @@ async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<N
     rejected_by(replica)
 }
 
-/// Returns the members that reject this node's connections, if they include a majority of the other voters. Otherwise returns `None`.
+/// Returns the members that reject this node's connections, if they include a majority of the other voters.
+/// Otherwise returns `None`.
 fn rejected_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
     let by = replica.peers.rejected_by();
     if by.is_empty() {

@@ -101,8 +101,8 @@ pub(super) fn status(
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
     }
-    // A follower with an exhausted disk accepts no log entries, so it cannot catch up to serve a linearizable read. Do not
-    // report it as serving.
+    // A follower with an exhausted disk accepts no log entries, so it cannot catch up to serve a linearizable
+    // read. Do not report it as serving.
     if disk.state == DiskState::Exhausted
         && state == NodeState::Serving
         && observe::role(&metrics) != Role::Leader
@@ -130,7 +130,8 @@ pub(super) fn status(
         leader: metrics.current_leader,
         revision: replica.reader.revision(),
         compacted_revision: replica.reader.compacted_revision(),
-        // openraft's metrics can lag a moment behind the applied state, so never report an index below the applied one.
+        // openraft's metrics can lag a moment behind the applied state, so never report an index below the
+        // applied one.
         last_log_index: metrics.last_log_index.max(applied_index),
         committed_index: metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index),
         applied_index,
@@ -141,8 +142,8 @@ pub(super) fn status(
     }
 }
 
-/// Whether this node is due to become a voter, but that promotion is not committed yet. It is also true while the node does not
-/// know yet whether it is due to become a voter.
+/// Whether this node is due to become a voter, but that promotion is not committed yet. It is also true while
+/// the node does not know yet whether it is due to become a voter.
 pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let (own, committed, applied) = observe::with_metrics(&replica.raft, |metrics| {
         (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
@@ -155,9 +156,9 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let is_recorded =
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
     let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
-    // Check Raft's newest membership last. Applying the joint membership of a promotion clears the records of the pending
-    // promotion, which the earlier conditions read. In the opposite order, a promotion that happens between two conditions could
-    // be missed by all of them.
+    // Check Raft's newest membership last. Applying the joint membership of a promotion clears the records of
+    // the pending promotion, which the earlier conditions read. In the opposite order, a promotion that
+    // happens between two conditions could be missed by all of them.
     !knows
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
         || replica
@@ -213,8 +214,9 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         }
         Route::Remote(leader) => {
             let (state, detail) = following(replica, metrics, leader);
-            // Choose between "no leader" and "recovering" for a node that is still replaying its log. Without a leader, it
-            // reports "no leader". The exception is just after startup, when the leader's first message may still be on its way.
+            // Choose between "no leader" and "recovering" for a node that is still replaying its log. Without
+            // a leader, it reports "no leader". The exception is just after startup, when the leader's first
+            // message may still be on its way.
             let may_have_leader =
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
             if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
@@ -226,8 +228,8 @@ fn recovering() -> (NodeState, String) {
     (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
 }
 
-/// Returns the error for a local read on a node that has not caught up with its log since startup. It is `NoQuorum` if the node
-/// has no leader, and `Recovering` otherwise.
+/// Returns the error for a local read on a node that has not caught up with its log since startup. It is
+/// `NoQuorum` if the node has no leader, and `Recovering` otherwise.
 pub(crate) fn not_recovered(replica: &Replica) -> KvError {
     let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
     if state != NodeState::NoLeader {
@@ -247,11 +249,11 @@ fn silent_after(replica: &Replica) -> Duration {
     Duration::from_millis(replica.timings.quorum_lost_after_ms())
 }
 
-/// Returns a follower's state and status message. The follower counts as serving only if it has heard the leader recently, and a
-/// majority has confirmed that leader recently.
+/// Returns a follower's state and status message. The follower counts as serving only if it has heard the
+/// leader recently, and a majority has confirmed that leader recently.
 ///
-/// Both checks are needed. Raft keeps naming the last leader until there is a new one, and a leader without a majority may still
-/// send heartbeats.
+/// Both checks are needed. Raft keeps naming the last leader until there is a new one, and a leader without a
+/// majority may still send heartbeats.
 fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
     let silent_after = silent_after(replica);
     let consensus = &replica.consensus;

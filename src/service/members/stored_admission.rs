@@ -1,9 +1,9 @@
-//! Switches a data directory to a node ID that the cluster has newly assigned. The file `admission` records that ID until the
-//! switch is complete.
+//! Switches a data directory to a node ID that the cluster has newly assigned. The file `admission` records
+//! that ID until the switch is complete.
 //!
 //! # Invariants
-//! Every step of the switch can be repeated after a crash. Once the old ID's files have been moved to `set-aside/`, `admission`
-//! is renamed, so that a repeated run does not move the new ID's files there too.
+//! Every step of the switch can be repeated after a crash. Once the old ID's files have been moved to
+//! `set-aside/`, `admission` is renamed, so that a repeated run does not move the new ID's files there too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,16 +21,16 @@ use serde::de::DeserializeOwned;
 
 use super::markers;
 
-// The names of the file that records a newly assigned node ID, before and after the old ID's files are moved away. They must
-// stay stable.
+// The names of the file that records a newly assigned node ID, before and after the old ID's files are moved
+// away. They must stay stable.
 const FILE: &str = "admission";
 const MOVED_FILE: &str = "admission.moved";
 /// The subdirectory to which a machine moves its old data when it gets a new node ID.
 pub const SET_ASIDE_DIR: &str = "set-aside";
 const COPY_PREFIX: &str = "before-node-";
 
-/// The most old copies of the data that are kept in `set-aside`, one for each earlier node ID. Without a limit, a machine that
-/// keeps failing would fill its disk.
+/// The most old copies of the data that are kept in `set-aside`, one for each earlier node ID. Without a
+/// limit, a machine that keeps failing would fill its disk.
 const COPIES_KEPT_COUNT: usize = 2;
 
 /// Why a newly assigned node ID could not be stored, or the data directory could not be switched to it.
@@ -56,8 +56,8 @@ fn at(path: &Path) -> impl Fn(io::Error) -> AdmissionError {
     |source| AdmissionError::Io { path: path.to_owned(), source }
 }
 
-/// Durably writes the newly assigned node ID and its join ticket to the file `admission` in `dir`. `S` is the type of the
-/// ticket's secret. This call blocks.
+/// Durably writes the newly assigned node ID and its join ticket to the file `admission` in `dir`. `S` is the
+/// type of the ticket's secret. This call blocks.
 ///
 /// # Errors
 /// If a disk operation fails.
@@ -83,15 +83,17 @@ pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
     [FILE, MOVED_FILE].iter().any(|name| disk.exists(&dir.join(name)).unwrap_or(false))
 }
 
-/// Switches the data directory to the new node ID that `store` has recorded, if any. It moves the old ID's files to
-/// `set-aside/`, and creates an empty log and new metadata. The caller must hold the directory's lock. This call blocks.
+/// Switches the data directory to the new node ID that `store` has recorded, if any. It moves the old ID's
+/// files to `set-aside/`, and creates an empty log and new metadata. The caller must hold the directory's
+/// lock. This call blocks.
 ///
-/// `own_cluster` reads the cluster ID from the old metadata, which may be corrupt or belong to another node key. `text` encodes
-/// the join ticket for the new metadata.
+/// `own_cluster` reads the cluster ID from the old metadata, which may be corrupt or belong to another node
+/// key. `text` encodes the join ticket for the new metadata.
 ///
 /// # Errors
 ///
-/// If a disk operation fails, or a file that the switch reads is corrupt. The next call resumes at the step that failed.
+/// If a disk operation fails, or a file that the switch reads is corrupt. The next call resumes at the step
+/// that failed.
 pub fn carry_out<S: DeserializeOwned>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -102,8 +104,9 @@ pub fn carry_out<S: DeserializeOwned>(
     let moved = dir.join(MOVED_FILE);
     if let Some(admission) = read::<S>(&**disk, &dir.join(FILE))? {
         if admission.has_data && own_cluster().is_some_and(|own| own != admission.ticket.cluster_id) {
-            // Discard the newly assigned ID, because the data directory now belongs to another cluster than the one that
-            // assigned it. This means that `aspen-node recover` has run on the directory since then.
+            // Discard the newly assigned ID, because the data directory now belongs to another cluster than
+            // the one that assigned it. This means that `aspen-node recover` has run on the directory since
+            // then.
             return disk.remove(&dir.join(FILE)).map_err(at(dir));
         }
         if admission.has_data {
@@ -124,7 +127,8 @@ pub fn carry_out<S: DeserializeOwned>(
     let keys = host.map(|host| (host, key)).into_iter().collect();
     let roster = Roster { keys, ticket: Some(text(ticket)), ..Roster::default() };
     metadata.assign((node_id, incarnation), cluster_id, &members, &roster)?;
-    // Remove the marker files that flag this directory as diverged or as a copy. They were about the earlier node ID's data.
+    // Remove the marker files that flag this directory as diverged or as a copy. They were about the earlier
+    // node ID's data.
     markers::remove(&**disk, dir).map_err(at(dir))?;
     disk.remove(&moved).and_then(|()| disk.sync_dir(dir)).map_err(at(dir))
 }
@@ -170,8 +174,8 @@ fn set_aside(disk: &dyn Disk, dir: &Path, node_id: NodeId) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether `name` is the name under which a repair keeps a corrupt state file: the state file's name, followed by `.damaged-`
-/// and a number.
+/// Whether `name` is the name under which a repair keeps a corrupt state file: the state file's name,
+/// followed by `.damaged-` and a number.
 fn is_corrupt_state(name: &str) -> bool {
     name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }

@@ -1,11 +1,12 @@
-//! Supports replies of any size. An `Answer` holds a response. If the response is large, the `Answer` also holds readers that
-//! fetch its remaining keys in chunks while it is sent.
+//! Supports replies of any size. An `Answer` holds a response. If the response is large, the `Answer` also
+//! holds readers that fetch its remaining keys in chunks while it is sent.
 //!
 //! # Invariants
 //!
-//! - All keys of an answer come from the same point in the history, whatever is written or compacted meanwhile.
-//! - Once it has begun, a read of one chunk from this node's state ends within [`limits::REQUEST_TIMEOUT_MS`]. A read through
-//!   the leader has a longer timeout.
+//! - All keys of an answer come from the same point in the history, whatever is written or compacted
+//!   meanwhile.
+//! - Once it has begun, a read of one chunk from this node's state ends within
+//!   [`limits::REQUEST_TIMEOUT_MS`]. A read through the leader has a longer timeout.
 //! - A chunk is returned with a memory reservation for its bytes.
 
 use std::sync::Arc;
@@ -27,19 +28,20 @@ use super::via_leader::{self, Cursor};
 use crate::replica::Replica;
 use crate::{deadline, millis, unreadable};
 
-/// The size limit of one chunk of a reply's keys. Only a chunk with a single large key may exceed it. Reading a chunk takes a
-/// fraction of a millisecond.
+/// The size limit of one chunk of a reply's keys. Only a chunk with a single large key may exceed it. Reading
+/// a chunk takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// How many chunks of long replies are read at a time. The limit leaves the remaining reader threads and cores to small requests.
+/// How many chunks of long replies are read at a time. The limit leaves the remaining reader threads and
+/// cores to small requests.
 const LONG_STEPS_MAX_COUNT: usize = 4;
 
-/// The size limit of a reply that is held in memory all at once instead of sent in chunks. It is chosen so that such a reply,
-/// encoded as JSON, stays within the client library's limit on response size.
+/// The size limit of a reply that is held in memory all at once instead of sent in chunks. It is chosen so
+/// that such a reply, encoded as JSON, stays within the client library's limit on response size.
 const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The resources that all long replies share to read their keys in chunks: the local replica, the memory pools, and a limit on
-/// concurrent chunk reads.
+/// The resources that all long replies share to read their keys in chunks: the local replica, the memory
+/// pools, and a limit on concurrent chunk reads.
 pub(crate) struct Steps {
     replica: Arc<Replica>,
     replies: Arc<ReplyMemory>,
@@ -52,16 +54,16 @@ impl Steps {
     }
 }
 
-/// The response to a read or a write of keys. A large response is incomplete: its remaining keys are read later, in chunks,
-/// through `missing`.
+/// The response to a read or a write of keys. A large response is incomplete: its remaining keys are read
+/// later, in chunks, through `missing`.
 pub struct Answer {
     /// For a write, its revision. For a read, the newest revision of the state that was read.
     pub revision: Revision,
     pub response: Response,
     /// The memory reservation for the keys in `response`.
     pub share: ReplyShare,
-    /// The keys that are still to be read for `response`. Each item has the index of an operation in [`query::operations`], and
-    /// a reader of that operation's remaining keys.
+    /// The keys that are still to be read for `response`. Each item has the index of an operation in
+    /// [`query::operations`], and a reader of that operation's remaining keys.
     pub missing: Vec<(usize, Keys)>,
     pub effect: Effect,
 }
@@ -75,8 +77,9 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Converts an error that prevents completing the reply into the error for the client. If the write was applied already, the
-    /// result is `OutcomeUnknown`, so that the client does not assume that the write was refused.
+    /// Converts an error that prevents completing the reply into the error for the client. If the write was
+    /// applied already, the result is `OutcomeUnknown`, so that the client does not assume that the write was
+    /// refused.
     pub fn blame(self, error: KvError) -> KvError {
         let Self::Applied(began) = self else { return error };
         tracing::warn!("a write took effect, but its reply could not be completed: {error}");
@@ -84,12 +87,14 @@ impl Effect {
     }
 }
 
-/// A reader for the remaining keys of one operation. A clone has its own position, so it can read the same keys again.
+/// A reader for the remaining keys of one operation. A clone has its own position, so it can read the same
+/// keys again.
 #[derive(Clone)]
 pub struct Keys {
     steps: Arc<Steps>,
     origin: Origin,
-    /// The progress of the read. It is `None` while a chunk is being read, and stays `None` if reading that chunk fails.
+    /// The progress of the read. It is `None` while a chunk is being read, and stays `None` if reading that
+    /// chunk fails.
     listing: Option<Box<Listing>>,
     workspace: Option<Arc<Permit>>,
 }
@@ -102,8 +107,8 @@ enum Origin {
 }
 
 impl Answer {
-    /// Builds an answer from the leader's first reply to a query. Returns `None` if the reply is malformed: it has no response,
-    /// or lists remaining keys for an operation that is not in the response.
+    /// Builds an answer from the leader's first reply to a query. Returns `None` if the reply is malformed:
+    /// it has no response, or lists remaining keys for an operation that is not in the response.
     pub(crate) fn of_leader(
         steps: &Arc<Steps>,
         found: via_leader::FirstStep,
@@ -141,8 +146,9 @@ impl Answer {
     ///
     /// # Errors
     ///
-    /// [`KvError::RangeTooLarge`] if those keys take more than 32 MiB, or more than a lower limit on a node with little memory.
-    /// Also the errors of [`Keys::next`]. For a write that was applied, any of these errors becomes `OutcomeUnknown`.
+    /// [`KvError::RangeTooLarge`] if those keys take more than 32 MiB, or more than a lower limit on a node
+    /// with little memory. Also the errors of [`Keys::next`]. For a write that was applied, any of these
+    /// errors becomes `OutcomeUnknown`.
     pub async fn into_whole(self) -> Result<Self, KvError> {
         let effect = self.effect;
         self.read_missing().await.map_err(|error| effect.blame(error))
@@ -172,8 +178,9 @@ impl Answer {
         Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
     }
 
-    /// Reads one page of the remaining keys into the response. A page holds up to [`limits::RANGE_MAX_BYTES`], or less on a node
-    /// with little memory. The page's first key is included even if it exceeds that limit.
+    /// Reads one page of the remaining keys into the response. A page holds up to
+    /// [`limits::RANGE_MAX_BYTES`], or less on a node with little memory. The page's first key is included
+    /// even if it exceeds that limit.
     pub(crate) async fn into_page(mut self) -> Result<Self, KvError> {
         let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
         let steps = keys.steps.clone();
@@ -208,12 +215,13 @@ impl Keys {
         self.listing.as_mut().expect("no keys are read after a step has failed")
     }
 
-    /// Reads the next chunk of keys, which may be empty, and passes it to `map` on a thread that may block. Returns the result
-    /// of `map`, and the memory reservation for the chunk.
+    /// Reads the next chunk of keys, which may be empty, and passes it to `map` on a thread that may block.
+    /// Returns the result of `map`, and the memory reservation for the chunk.
     ///
     /// # Errors
     ///
-    /// [`KvError::RepliesFull`] if memory stays short. Other errors if the disk fails or hangs, or a read through the leader fails.
+    /// [`KvError::RepliesFull`] if memory stays short. Other errors if the disk fails or hangs, or a read
+    /// through the leader fails.
     pub async fn next<T: Send + 'static>(
         &mut self,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
@@ -224,7 +232,8 @@ impl Keys {
         Ok((mapped, reserved.into_share(bytes)))
     }
 
-    /// Reads the next keys, up to `max_bytes`, on behalf of a lagging member that has sent its read to this node.
+    /// Reads the next keys, up to `max_bytes`, on behalf of a lagging member that has sent its read to this
+    /// node.
     pub(crate) async fn next_within(
         &mut self,
         max_bytes: usize,
@@ -236,7 +245,8 @@ impl Keys {
         Ok((kvs, share))
     }
 
-    /// Reads the next chunk, and encodes it as a repeated protobuf field with the number `field`, which must be below 16.
+    /// Reads the next chunk, and encodes it as a repeated protobuf field with the number `field`, which must
+    /// be below 16.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -246,9 +256,9 @@ impl Keys {
         self.encode_in(reserved, field).await
     }
 
-    /// Reads and encodes the next chunk of keys, like [`Self::next_encoded`], for a caller that keeps the chunk in memory while
-    /// it reads further chunks. It takes memory only from the `spare` pool, and never waits for memory. Returns `None` if that
-    /// pool has too little, or the read needs memory for sorting.
+    /// Reads and encodes the next chunk of keys, like [`Self::next_encoded`], for a caller that keeps the
+    /// chunk in memory while it reads further chunks. It takes memory only from the `spare` pool, and never
+    /// waits for memory. Returns `None` if that pool has too little, or the read needs memory for sorting.
     ///
     /// # Errors
     ///
@@ -262,8 +272,8 @@ impl Keys {
         }
     }
 
-    /// Measures the protobuf length of the unread keys, and returns the read's progress (a `Listing`), which includes that
-    /// length. Measuring stops early once the length exceeds `max_bytes`.
+    /// Measures the protobuf length of the unread keys, and returns the read's progress (a `Listing`), which
+    /// includes that length. Measuring stops early once the length exceeds `max_bytes`.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -280,12 +290,14 @@ impl Keys {
         Ok(*self.listing.expect("no step has failed"))
     }
 
-    /// Measures the memory that the unread keys would take. Measuring stops early once the total exceeds `max_bytes`.
+    /// Measures the memory that the unread keys would take. Measuring stops early once the total exceeds
+    /// `max_bytes`.
     async fn memory_bytes(mut self, max_bytes: usize) -> Result<usize, KvError> {
         if let Origin::Here(_) = self.origin {
             return Ok(self.measure(max_bytes).await?.measured_memory_bytes());
         }
-        // The leader can measure only the encoded length, so the keys are fetched to learn their size in memory.
+        // The leader can measure only the encoded length, so the keys are fetched to learn their size in
+        // memory.
         let mut bytes = 0;
         while !self.listing().is_done() && bytes <= max_bytes {
             bytes += self.next(|kvs| held_bytes(&kvs)).await?.0;
@@ -307,11 +319,11 @@ impl Keys {
         Ok(())
     }
 
-    /// Reserves memory for sorting (a workspace) if the read needs it. `reserved` is the reply's memory reservation, of `bytes`
-    /// bytes, and an equal reservation is returned.
+    /// Reserves memory for sorting (a workspace) if the read needs it. `reserved` is the reply's memory
+    /// reservation, of `bytes` bytes, and an equal reservation is returned.
     ///
-    /// `reserved` is released before waiting for the workspace, and is acquired again afterwards. Keeping it could deadlock,
-    /// because reads that hold workspaces may be waiting for reply memory.
+    /// `reserved` is released before waiting for the workspace, and is acquired again afterwards. Keeping it
+    /// could deadlock, because reads that hold workspaces may be waiting for reply memory.
     async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
         if !self.listing().needs_sort_memory() {
             return Ok(reserved);
@@ -358,7 +370,8 @@ impl Keys {
         self.step_here(|listing| replica.reader.step(view, listing, max_bytes, map)).await
     }
 
-    /// Reads one chunk from this node's state with `step`, within the limit on concurrent reads and the request timeout.
+    /// Reads one chunk from this node's state with `step`, within the limit on concurrent reads and the
+    /// request timeout.
     async fn step_here<T, F>(&mut self, step: impl FnOnce(Box<Listing>) -> F) -> Result<T, KvError>
     where
         F: Future<Output = Result<(Box<Listing>, T), KvError>>,

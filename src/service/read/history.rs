@@ -1,5 +1,5 @@
-//! Answers clients' queries for past changes, and for the times at which revisions were written. Every answer is linearizable,
-//! and comes from this node's state.
+//! Answers clients' queries for past changes, and for the times at which revisions were written. Every answer
+//! is linearizable, and comes from this node's state.
 
 use std::sync::Arc;
 
@@ -16,18 +16,19 @@ use super::reply_memory::ReplyMemory;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, millis, unreadable, upgrade};
 
-/// Maximum number of spans in one reply about revision times. A span is the range of revisions written in one second, so this
-/// covers almost three hours of constant writes.
+/// Maximum number of spans in one reply about revision times. A span is the range of revisions written in one
+/// second, so this covers almost three hours of constant writes.
 const SPANS_MAX_COUNT: usize = 10_000;
 
 /// The memory that is reserved for the JSON of one span: a second with its first and last revision.
 const SPAN_BYTES: usize = 80;
 
-/// How far in the future a requested time may be, to allow for a client whose clock is ahead. A time further in the future is
-/// treated as a mistake, such as a wrong time zone.
+/// How far in the future a requested time may be, to allow for a client whose clock is ahead. A time further
+/// in the future is treated as a mistake, such as a wrong time zone.
 const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
 
-/// Answers clients' queries about the history from this node's state: past changes, the times of revisions, and the sizes of keys.
+/// Answers clients' queries about the history from this node's state: past changes, the times of revisions,
+/// and the sizes of keys.
 #[derive(Clone)]
 pub struct RevisionHistory {
     pub(crate) state: Arc<ReplicatedState>,
@@ -35,8 +36,8 @@ pub struct RevisionHistory {
 }
 
 impl RevisionHistory {
-    /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started first waits briefly
-    /// to learn the other voters' clocks, because its own clock may be wrong.
+    /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started
+    /// first waits briefly to learn the other voters' clocks, because its own clock may be wrong.
     ///
     /// # Errors
     /// On a node that has just started, the errors of a linearizable read.
@@ -71,8 +72,8 @@ impl RevisionHistory {
         Ok(found.map(|Revision(revision)| RevisionAtForm { revision, time_ms }))
     }
 
-    /// Returns when the revisions between `from` and `to` were written, grouped by second. The reply holds at most
-    /// `SPANS_MAX_COUNT` groups, and comes with its memory reservation.
+    /// Returns when the revisions between `from` and `to` were written, grouped by second. The reply holds at
+    /// most `SPANS_MAX_COUNT` groups, and comes with its memory reservation.
     ///
     /// # Errors
     ///
@@ -105,8 +106,9 @@ impl RevisionHistory {
         Ok((page, share))
     }
 
-    /// Measures the sizes of the keys under `prefix` and of their history. The scan stops at `until`, even if it is incomplete.
-    /// The sizes include all writes made before the call, but the scan may see several revisions as it proceeds.
+    /// Measures the sizes of the keys under `prefix` and of their history. The scan stops at `until`, even if
+    /// it is incomplete. The sizes include all writes made before the call, but the scan may see several
+    /// revisions as it proceeds.
     ///
     /// # Errors
     /// The errors of a linearizable read.

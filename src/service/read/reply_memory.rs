@@ -1,13 +1,14 @@
-//! Limits two kinds of memory: that of the decoded operations in requests, and that of replies. Each of these two budgets is
-//! divided into pools. A reply holds a reservation for its bytes until they are sent.
+//! Limits two kinds of memory: that of the decoded operations in requests, and that of replies. Each of these
+//! two budgets is divided into pools. A reply holds a reservation for its bytes until they are sent.
 //!
-//! The other memory budgets for client requests are in the API's admission control. These two are in the service layer for two
-//! reasons: only it knows how much memory a reply takes, and it also serves reads for other members.
+//! The other memory budgets for client requests are in the API's admission control. These two are in the
+//! service layer for two reasons: only it knows how much memory a reply takes, and it also serves reads for
+//! other members.
 //!
 //! # Invariants
 //!
-//! A request that holds memory from a pool never waits for more from the same pool. It reserves memory for sorting (a workspace)
-//! before the memory for a large reply.
+//! A request that holds memory from a pool never waits for more from the same pool. It reserves memory for
+//! sorting (a workspace) before the memory for a large reply.
 
 use std::time::Duration;
 
@@ -17,17 +18,18 @@ use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
 
-/// The memory that is reserved for each operation of a transaction, from its decoding until its reply is sent. It covers the
-/// operation's request, the state of its range read, and its response. The same amount is reserved for each element of any other
-/// list in a request.
+/// The memory that is reserved for each operation of a transaction, from its decoding until its reply is
+/// sent. It covers the operation's request, the state of its range read, and its response. The same amount is
+/// reserved for each element of any other list in a request.
 pub const OPERATION_BYTES: usize = 1_024;
 
-/// A request with at most this many operations reserves no memory for them. This covers a Kubernetes write, which has three
-/// operations.
+/// A request with at most this many operations reserves no memory for them. This covers a Kubernetes write,
+/// which has three operations.
 pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 
-/// A request with at most this many operations reserves their memory from a separate pool, so it does not wait behind larger
-/// requests. This covers every non-nested transaction that is within etcd's default limits.
+/// A request with at most this many operations reserves their memory from a separate pool, so it does not
+/// wait behind larger requests. This covers every non-nested transaction that is within etcd's default
+/// limits.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
 
 /// The most memory for one sort.
@@ -36,37 +38,39 @@ const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
 const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
 
-/// A request that waits for memory fails once its pool has released no memory for this long. A client that stops reading its
-/// reply cannot cause this by itself, because a shorter timeout releases that reply's memory.
+/// A request that waits for memory fails once its pool has released no memory for this long. A client that
+/// stops reading its reply cannot cause this by itself, because a shorter timeout releases that reply's
+/// memory.
 const WAIT_MS: u64 = 28_000;
 
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
 /// The pools into which a node divides its memory for decoded operations and for replies.
 pub struct ReplyMemory {
-    /// The memory pool for small replies, whose keys are read at once instead of in chunks. It is separate so that they never
-    /// wait behind large replies.
+    /// The memory pool for small replies, whose keys are read at once instead of in chunks. It is separate so
+    /// that they never wait behind large replies.
     pub(crate) small: Pool,
-    /// Memory for the pages of paginated reads, the chunks of long replies, and write replies that hold all their keys at once.
+    /// Memory for the pages of paginated reads, the chunks of long replies, and write replies that hold all
+    /// their keys at once.
     pub(crate) large: Pool,
-    /// Optional memory, without which a reply can still be sent. It is used to cache chunks so that they are read only once, and
-    /// to hold whole lines of JSON.
+    /// Optional memory, without which a reply can still be sent. It is used to cache chunks so that they are
+    /// read only once, and to hold whole lines of JSON.
     pub spare: FairQueue,
     /// Memory for sorting large ranges, and for listing the keys of large leases.
     pub(crate) workspaces: Pool,
     pub(crate) workspace_bytes: usize,
-    /// The size limit for the keys and values of a reply that is held in memory all at once. Encoding such a reply needs three
-    /// times that much memory in addition.
+    /// The size limit for the keys and values of a reply that is held in memory all at once. Encoding such a
+    /// reply needs three times that much memory in addition.
     pub(crate) whole_max_bytes: usize,
-    /// The size limit for the encoded list of one lease's keys. It is higher than the limit for other replies, because gRPC
-    /// sends the list without copying it.
+    /// The size limit for the encoded list of one lease's keys. It is higher than the limit for other
+    /// replies, because gRPC sends the list without copying it.
     pub(crate) lease_keys_max_bytes: usize,
     few_operations: Pool,
     many_operations: Pool,
 }
 
-/// A memory pool whose waiting requests are counted in the metrics. The number of waiting requests is limited elsewhere, by the
-/// memory budget for open calls.
+/// A memory pool whose waiting requests are counted in the metrics. The number of waiting requests is limited
+/// elsewhere, by the memory budget for open calls.
 pub(crate) struct Pool(pub(crate) FairQueue);
 
 /// A guard that counts one request as waiting for memory, until the guard is dropped.
@@ -99,11 +103,12 @@ impl ReplyMemory {
         }
     }
 
-    /// Reserves memory for the largest reply that a write may have. It must be called before the write is proposed.
+    /// Reserves memory for the largest reply that a write may have. It must be called before the write is
+    /// proposed.
     ///
-    /// Only a write whose reply must hold all returned keys at once needs this. That is a write that returns keys, and that
-    /// either uses Aspen's own API or runs in a cluster of version 1. For other writes, it returns `None`: their keys, if any,
-    /// can be read from the history while the reply is sent.
+    /// Only a write whose reply must hold all returned keys at once needs this. That is a write that returns
+    /// keys, and that either uses Aspen's own API or runs in a cluster of version 1. For other writes, it
+    /// returns `None`: their keys, if any, can be read from the history while the reply is sent.
     ///
     /// # Errors
     ///
@@ -115,7 +120,8 @@ impl ReplyMemory {
         }
     }
 
-    /// Reserves memory for the operations of a request and for their responses. It must be called before they are decoded.
+    /// Reserves memory for the operations of a request and for their responses. It must be called before they
+    /// are decoded.
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.
@@ -148,7 +154,8 @@ impl ReplyMemory {
 }
 
 impl Pool {
-    /// Reserves memory. If too little is free, it waits in a queue in which the clients' connections take turns.
+    /// Reserves memory. If too little is free, it waits in a queue in which the clients' connections take
+    /// turns.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Permit, KvError> {
         self.reserve_for(Flow::current(), bytes).await
     }

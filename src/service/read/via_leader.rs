@@ -1,12 +1,12 @@
 //! Sends reads to the leader if this member lags too far behind to answer them in time.
 //!
-//! While it asks the leader, the member also keeps waiting for its own state to catch up, and uses whichever is ready first. So
-//! a read is not delayed if the leader's build does not support these requests.
+//! While it asks the leader, the member also keeps waiting for its own state to catch up, and uses whichever
+//! is ready first. So a read is not delayed if the leader's build does not support these requests.
 //!
 //! # Invariants
 //!
-//! - The leader's reply includes the users and roles of the state that it read. This node starts using them before it returns
-//!   the answer. If they have changed, the API checks the client's permissions again.
+//! - The leader's reply includes the users and roles of the state that it read. This node starts using them
+//!   before it returns the answer. If they have changed, the API checks the client's permissions again.
 //! - A reply that cannot be completed ends with an error.
 
 use std::pin::pin;
@@ -26,28 +26,29 @@ use tokio::time::Instant;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, left, millis};
 
-/// Maximum number of `Begin` and `Head` requests in flight to the leader. `Begin` starts a read there, and `Head` fetches only
-/// the current revision, users and roles. Each request takes one of the connection's 1,024 streams.
+/// Maximum number of `Begin` and `Head` requests in flight to the leader. `Begin` starts a read there, and
+/// `Head` fetches only the current revision, users and roles. Each request takes one of the connection's
+/// 1,024 streams.
 const BEGINS_MAX_COUNT: usize = 512;
 
-/// Maximum number of `Next` and `Measure` requests in flight to the leader. They fetch a read's next chunk of keys, or the size
-/// of its remaining keys. The limit is low because the chunks share the network link with the log entries that this node needs
-/// to catch up.
+/// Maximum number of `Next` and `Measure` requests in flight to the leader. They fetch a read's next chunk of
+/// keys, or the size of its remaining keys. The limit is low because the chunks share the network link with
+/// the log entries that this node needs to catch up.
 const STEPS_MAX_COUNT: usize = 8;
 
-/// The timeout of a request to the leader for a read's next chunk of keys (`Next`) or for their size (`Measure`). It is long
-/// because the leader may have to wait for memory, and one key can have 10 MiB.
+/// The timeout of a request to the leader for a read's next chunk of keys (`Next`) or for their size
+/// (`Measure`). It is long because the leader may have to wait for memory, and one key can have 10 MiB.
 const STEP_TIMEOUT_MS: u64 = 30_000;
 
 /// Pause before a lagging member retries a read request to the leader that got no usable answer.
 const RETRY_INTERVAL_MS: u64 = 200;
 
-/// If this node's state was last known to be current more than this long ago, the node asks the leader for the current users and
-/// roles. This is also the interval at which it checks that.
+/// If this node's state was last known to be current more than this long ago, the node asks the leader for
+/// the current users and roles. This is also the interval at which it checks that.
 const AUTH_REFRESH_MS: u64 = 2_000;
 
-/// Capacity of the queue of cursors that this node is yet to close on the leader. If the queue is full, a cursor is left to
-/// expire there instead.
+/// Capacity of the queue of cursors that this node is yet to close on the leader. If the queue is full, a
+/// cursor is left to expire there instead.
 const CLOSING_MAX_COUNT: usize = 1_024;
 
 /// Sends this member's reads to the leader while its own state lags.
@@ -86,7 +87,8 @@ impl LeaderReads {
         reads
     }
 
-    /// Brings this node's users and roles up to date, and returns the cluster's revision. It works on a node that lags.
+    /// Brings this node's users and roles up to date, and returns the cluster's revision. It works on a node
+    /// that lags.
     ///
     /// # Errors
     /// [`KvError`], if no leader confirms the request.
@@ -102,14 +104,15 @@ impl LeaderReads {
         })
     }
 
-    /// The highest revision that this node has returned to a client, if this node has not applied that revision yet, and
-    /// otherwise `None`. A lagging node can return such a revision by passing on the leader's reply.
+    /// The highest revision that this node has returned to a client, if this node has not applied that
+    /// revision yet, and otherwise `None`. A lagging node can return such a revision by passing on the
+    /// leader's reply.
     pub fn returned_but_unapplied(&self) -> Option<Revision> {
         self.state.lag.returned_but_unapplied()
     }
 
-    /// Repeats `attempt`, a request to the leader, until it returns `Some`. Returns `None` at the deadline `until`. It also
-    /// returns `None` if this node itself leads, has stopped, or is not in a cluster.
+    /// Repeats `attempt`, a request to the leader, until it returns `Some`. Returns `None` at the deadline
+    /// `until`. It also returns `None` if this node itself leads, has stopped, or is not in a cluster.
     pub(crate) async fn keep_asking<T, F>(&self, until: Instant, attempt: impl Fn() -> F) -> Option<T>
     where
         F: Future<Output = Option<T>>,
@@ -133,8 +136,8 @@ impl LeaderReads {
         query: SentQuery,
         until: Instant,
     ) -> Option<LeaderResult<FirstStep>> {
-        // The request runs in a separate task, so that it finishes even if the caller is cancelled. Otherwise this node would
-        // not get the cursor that the leader opens, and could not close it.
+        // The request runs in a separate task, so that it finishes even if the caller is cancelled. Otherwise
+        // this node would not get the cursor that the leader opens, and could not close it.
         let reads = self.clone();
         let found = tokio::spawn(async move { reads.open(query, until).await }).await.ok()??;
         if let Ok(found) = &found {
@@ -149,7 +152,8 @@ impl LeaderReads {
         let (leader, reply) = self.ask_leader(request, until).await?;
         let (head, begun) = match reply {
             Ok(LeaderReadReply::Begun(head, begun)) => (head, begun),
-            // Only these two errors are passed to the client. Any other error is about the leader and not about the query.
+            // Only these two errors are passed to the client. Any other error is about the leader and not
+            // about the query.
             Err(error @ (KvError::Compacted { .. } | KvError::FutureRevision { .. })) => {
                 return Some(Err(error));
             }
@@ -214,8 +218,8 @@ impl LeaderReads {
     }
 }
 
-/// Waits until this node's state is ready (`here`) or the leader has answered (`at_leader`). Returns the leader's answer, or
-/// `None` if the caller should read locally.
+/// Waits until this node's state is ready (`here`) or the leader has answered (`at_leader`). Returns the
+/// leader's answer, or `None` if the caller should read locally.
 pub(crate) async fn first_of<T>(
     here: impl Future<Output = Result<(), KvError>>,
     at_leader: impl Future<Output = Option<LeaderResult<T>>>,
@@ -225,7 +229,8 @@ pub(crate) async fn first_of<T>(
         biased;
         ready = &mut here => match ready {
             Ok(()) => Ok(None),
-            // The local wait has failed, but the leader may still answer, for example if only this node's disk hangs.
+            // The local wait has failed, but the leader may still answer, for example if only this node's
+            // disk hangs.
             Err(error) => at_leader.await.unwrap_or(Err(error)).map(Some),
         },
         answer = &mut at_leader => match answer {
@@ -236,7 +241,8 @@ pub(crate) async fn first_of<T>(
 }
 
 impl Cursor {
-    /// Requests the next chunk of keys, or their size, from the node that holds the cursor, even if that node no longer leads.
+    /// Requests the next chunk of keys, or their size, from the node that holds the cursor, even if that node
+    /// no longer leads.
     pub(crate) async fn step(&self, request: LeaderRead) -> Result<Step, KvError> {
         let reads = &self.reads;
         let began = Instant::now();
@@ -269,8 +275,8 @@ async fn close_cursors(reads: Weak<LeaderReads>, mut closed: mpsc::Receiver<(Nod
     }
 }
 
-/// Periodically fetches the users and roles from the leader while this node lags. Otherwise this node would refuse a newly added
-/// user without asking the leader, and would keep serving the watches of a deleted user.
+/// Periodically fetches the users and roles from the leader while this node lags. Otherwise this node would
+/// refuse a newly added user without asking the leader, and would keep serving the watches of a deleted user.
 async fn refresh_auth(reads: Weak<LeaderReads>) {
     let pause = Duration::from_millis(AUTH_REFRESH_MS);
     loop {

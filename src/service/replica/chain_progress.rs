@@ -1,19 +1,21 @@
-//! Tracks the time up to which the continuous backup (the chain) can be restored, as last reported by the backup writer. Members
-//! exchange this report in memory, so that an idle cluster writes nothing to its log.
+//! Tracks the time up to which the continuous backup (the chain) can be restored, as last reported by the
+//! backup writer. Members exchange this report in memory, so that an idle cluster writes nothing to its log.
 //!
 //! # Invariants
-//! A later report replaces an earlier one even if its restorable time is earlier, because the writer may have found the chain broken.
+//! A later report replaces an earlier one even if its restorable time is earlier, because the writer may have
+//! found the chain broken.
 
 use std::sync::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
-/// A backup writer's report of the time up to which its continuous backup (the chain) can be restored. Reports are ordered by
-/// arrival. They are sent between members, so the format must stay stable.
+/// A backup writer's report of the time up to which its continuous backup (the chain) can be restored.
+/// Reports are ordered by arrival. They are sent between members, so the format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainReport {
-    /// When a member received the report from the writer, in milliseconds since 1970. If that member's clock is behind, the
-    /// value is raised above the previous report's, so that the new report still counts as later.
+    /// When a member received the report from the writer, in milliseconds since 1970. If that member's clock
+    /// is behind, the value is raised above the previous report's, so that the new report still counts as
+    /// later.
     arrived_ms: u64,
     /// The time up to which the chain is restorable, in milliseconds since 1970.
     pub restorable_ms: u64,
@@ -29,15 +31,15 @@ impl ChainProgress {
         *self.lock()
     }
 
-    /// Records a backup writer's report of how far its continuous backup can be restored. The report was received at `now_ms`,
-    /// and says that the backup can be restored up to `behind_ms` before that time.
+    /// Records a backup writer's report of how far its continuous backup can be restored. The report was
+    /// received at `now_ms`, and says that the backup can be restored up to `behind_ms` before that time.
     pub fn note(&self, now_ms: u64, behind_ms: u64) {
         let arrived_ms = self.last().map_or(now_ms, |last| now_ms.max(last.arrived_ms.saturating_add(1)));
         self.merge(Some(ChainReport { arrived_ms, restorable_ms: now_ms.saturating_sub(behind_ms) }));
     }
 
-    /// Keeps the later of two backup progress reports, the stored one and `report`, judged by arrival time. Then updates the
-    /// metric that shows up to which time the continuous backup can be restored.
+    /// Keeps the later of two backup progress reports, the stored one and `report`, judged by arrival time.
+    /// Then updates the metric that shows up to which time the continuous backup can be restored.
     pub fn merge(&self, report: Option<ChainReport>) {
         let mut last = self.lock();
         *last = report.max(*last);

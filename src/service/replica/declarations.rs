@@ -1,5 +1,5 @@
-//! Holds this node's declaration: the settings that it reports to the other members. Other members' declarations are not kept
-//! here, but in the status reports that they send.
+//! Holds this node's declaration: the settings that it reports to the other members. Other members'
+//! declarations are not kept here, but in the status reports that they send.
 
 use std::sync::{Mutex, MutexGuard};
 

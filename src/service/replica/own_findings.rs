@@ -1,17 +1,17 @@
-//! The problems (findings) that only this node can detect. They are part of this node's report, so `aspen doctor` shows them on
-//! any member.
+//! The problems (findings) that only this node can detect. They are part of this node's report, so
+//! `aspen doctor` shows them on any member.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::Finding;
 
-/// The code of the problem (finding) that this node reports after it has refused to reload its settings. `OwnFindings` also
-/// stores that finding under this name. It must stay stable.
+/// The code of the problem (finding) that this node reports after it has refused to reload its settings.
+/// `OwnFindings` also stores that finding under this name. It must stay stable.
 pub const RELOAD_REFUSED: &str = "reload_refused";
 
-/// The problems (findings) that this node currently detects, grouped by the name of the task that found them. Each finding's
-/// message names the node that it is about.
+/// The problems (findings) that this node currently detects, grouped by the name of the task that found them.
+/// Each finding's message names the node that it is about.
 #[derive(Default)]
 pub struct OwnFindings(Mutex<BTreeMap<&'static str, Vec<Finding>>>);
 

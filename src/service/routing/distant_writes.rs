@@ -1,8 +1,10 @@
-//! Lets a follower far from the leader answer its clients' writes after one round trip to the leader instead of two.
+//! Lets a follower far from the leader answer its clients' writes after one round trip to the leader instead
+//! of two.
 //!
-//! The follower tags the write with a nonce, by which it recognizes the write in the log. While the leader has such a write in
-//! flight, it notifies the followers of its log flushes. The follower can then commit and apply the write by itself
-//! (`consensus/follower_commit.rs`). The leader still replies, and that reply is used if it comes first.
+//! The follower tags the write with a nonce, by which it recognizes the write in the log. While the leader
+//! has such a write in flight, it notifies the followers of its log flushes. The follower can then commit and
+//! apply the write by itself (`consensus/follower_commit.rs`). The leader still replies, and that reply is
+//! used if it comes first.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,28 +23,29 @@ use tokio::sync::mpsc;
 
 use crate::replica::Replica;
 
-/// The name of the metric that counts the writes that a follower has answered from its own state, without waiting for the
-/// leader's reply.
+/// The name of the metric that counts the writes that a follower has answered from its own state, without
+/// waiting for the leader's reply.
 pub(crate) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
 
-/// A follower counts as distant if its round trip to the leader takes at least this long. Only distant followers commit their
-/// clients' writes by themselves. That needs a notification for each of the leader's log flushes, which costs more than it saves
-/// on a local network.
+/// A follower counts as distant if its round trip to the leader takes at least this long. Only distant
+/// followers commit their clients' writes by themselves. That needs a notification for each of the leader's
+/// log flushes, which costs more than it saves on a local network.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
 
-/// The number of recent round-trip times to the leader that are kept. Only the shortest is used, because the other measurements
-/// may include time spent queued behind writes.
+/// The number of recent round-trip times to the leader that are kept. Only the shortest is used, because the
+/// other measurements may include time spent queued behind writes.
 const ROUND_TRIPS_KEPT_COUNT: usize = 16;
 
-/// The most notifications of the leader's log flushes that are queued at a follower. Further ones are dropped, which only delays a commit.
+/// The most notifications of the leader's log flushes that are queued at a follower. Further ones are
+/// dropped, which only delays a commit.
 const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
 
-/// The timeout for notifying a follower of a log flush. A later notification would be useless, because the leader's commit
-/// notification would reach the follower at least as soon.
+/// The timeout for notifying a follower of a log flush. A later notification would be useless, because the
+/// leader's commit notification would reach the follower at least as soon.
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
 
-/// Lets a follower far from the leader commit its clients' writes by itself, which saves a round trip. It holds this node's state
-/// for both roles, leader and follower.
+/// Lets a follower far from the leader commit its clients' writes by itself, which saves a round trip. It
+/// holds this node's state for both roles, leader and follower.
 pub(crate) struct DistantWrites {
     replica: Arc<Replica>,
     /// The most recent round-trip times to the leader, newest first.
@@ -63,8 +66,9 @@ impl Drop for Announcing<'_> {
 }
 
 impl DistantWrites {
-    /// Starts two background tasks. While this node leads, one notifies the followers of its log flushes. While it follows, the
-    /// other commits entries on those notifications. Both end when the returned value is dropped.
+    /// Starts two background tasks. While this node leads, one notifies the followers of its log flushes.
+    /// While it follows, the other commits entries on those notifications. Both end when the returned value
+    /// is dropped.
     pub(crate) fn start(replica: Arc<Replica>, forwarder: Arc<dyn Forwarder>) -> Self {
         metrics::counter!(ANSWERED_TOTAL).increment(0);
         let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
@@ -83,11 +87,12 @@ impl DistantWrites {
         round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
     }
 
-    /// Registers a write so that this node can answer it as soon as it has applied it. Returns `None` unless both hold:
+    /// Registers a write so that this node can answer it as soon as it has applied it. Returns `None` unless
+    /// both hold:
     ///
     /// - This node is a distant follower that can commit by itself.
-    /// - The write is a put, a delete, a transaction or a lease grant. Other writes, such as permission changes and lease
-    ///   revocations, affect the leader's decisions, so only the leader answers them.
+    /// - The write is a put, a delete, a transaction or a lease grant. Other writes, such as permission
+    ///   changes and lease revocations, affect the leader's decisions, so only the leader answers them.
     pub(crate) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
         let Replica { raft, reader, .. } = &*self.replica;
         let is_eligible =
@@ -104,13 +109,15 @@ impl DistantWrites {
     /// Makes this leader notify the other voters of its log flushes, until the returned guard is dropped.
     pub(crate) fn announce(&self) -> Announcing<'_> {
         self.held.fetch_add(1, Ordering::Relaxed);
-        // Wake the task that sends the notifications. Ignore a full channel, because the task then has a wake-up pending already.
+        // Wake the task that sends the notifications. Ignore a full channel, because the task then has a
+        // wake-up pending already.
         self.wake_announcer.try_send(()).ok();
         Announcing(&self.held)
     }
 
-    /// Handles the leader's notification that it has flushed its log up to `entry`. Queues it for the background task that lets
-    /// this follower commit entries by itself. If the queue is full, the notification is dropped.
+    /// Handles the leader's notification that it has flushed its log up to `entry`. Queues it for the
+    /// background task that lets this follower commit entries by itself. If the queue is full, the
+    /// notification is dropped.
     pub(crate) fn leader_flushed(&self, entry: LogId) {
         self.announcements.try_send(entry).ok();
     }
@@ -120,11 +127,11 @@ impl DistantWrites {
     }
 }
 
-/// The leader's task that notifies the other two voters of its log flushes, while writes from a distant follower are in flight.
-/// Unresponsive voters are skipped.
+/// The leader's task that notifies the other two voters of its log flushes, while writes from a distant
+/// follower are in flight. Unresponsive voters are skipped.
 ///
-/// The voter that did not forward the writes is notified too. Its linearizable reads must wait for every entry that the leader
-/// has announced as flushed.
+/// The voter that did not forward the writes is notified too. Its linearizable reads must wait for every
+/// entry that the leader has announced as flushed.
 async fn announce(
     raft: RaftHandle,
     consensus: Arc<ConsensusState>,

@@ -10,32 +10,34 @@ use aspen_raft::consensus::observe;
 
 use crate::replica::Replica;
 
-/// Time that a read waits for this node's state before it goes to the leader. A member that keeps up needs far less, even
-/// if a packet is lost between sites. In the simulation it is short, so that many reads go through the leader.
+/// Time that a read waits for this node's state before it goes to the leader. A member that keeps up needs
+/// far less, even if a packet is lost between sites. In the simulation it is short, so that many reads go
+/// through the leader.
 const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
 
-/// How much longer a stale read waits for a new leader after the old leader counts as lost. This applies only if this node has
-/// not yet applied the newest revision that its clients have seen. After this time, the read stops waiting, and may return an
-/// older state.
+/// How much longer a stale read waits for a new leader after the old leader counts as lost. This applies only
+/// if this node has not yet applied the newest revision that its clients have seen. After this time, the read
+/// stops waiting, and may return an older state.
 const ELECTION_WAIT_MS: u64 = 1_000;
 
-/// The longest that a stale read waits for this node to catch up while no leader is heard. The limit holds even with a long
-/// election timeout, and leaves one second of the request's timeout for the read itself.
+/// The longest that a stale read waits for this node to catch up while no leader is heard. The limit holds
+/// even with a long election timeout, and leaves one second of the request's timeout for the read itself.
 const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 
-/// Tracks whether this node lags so far that requests should not wait for it to apply entries. It also tracks whether its
-/// clients have seen a revision that it has not applied yet.
+/// Tracks whether this node lags so far that requests should not wait for it to apply entries. It also tracks
+/// whether its clients have seen a revision that it has not applied yet.
 pub(crate) struct Lag {
     replica: Arc<Replica>,
-    /// The highest log index that this node did not apply in time for a waiting request, or 0 if there is none.
+    /// The highest log index that this node did not apply in time for a waiting request, or 0 if there is
+    /// none.
     overdue_index: AtomicU64,
-    /// The term in which `overdue_index` was set. In any other term `overdue_index` is ignored, because the next leader's log
-    /// may never reach that index.
+    /// The term in which `overdue_index` was set. In any other term `overdue_index` is ignored, because the
+    /// next leader's log may never reach that index.
     overdue_term: AtomicU64,
     /// The highest revision that a client got before this node had applied it.
     shown: AtomicU64,
-    /// Set once this node has applied everything that was committed when it started. It is set from the beginning if the node
-    /// started with an empty log.
+    /// Set once this node has applied everything that was committed when it started. It is set from the
+    /// beginning if the node started with an empty log.
     has_caught_up: AtomicBool,
 }
 
@@ -51,19 +53,21 @@ impl Lag {
         }
     }
 
-    /// Whether a request gave up waiting for a log entry in this term, and this node has still not applied that entry.
+    /// Whether a request gave up waiting for a log entry in this term, and this node has still not applied
+    /// that entry.
     pub(crate) fn is_behind(&self) -> bool {
         self.replica.reader.applied_index().unwrap_or(0) < self.overdue_index.load(Ordering::Relaxed)
             && self.overdue_term.load(Ordering::Relaxed) == self.replica.term()
     }
 
-    /// Waits up to `APPLY_WAIT_MS` for this node to apply the log entry at `index`, and returns whether it has.
+    /// Waits up to `APPLY_WAIT_MS` for this node to apply the log entry at `index`, and returns whether it
+    /// has.
     pub(crate) async fn applies_soon(&self, index: u64) -> bool {
         self.applies_within(index, Duration::from_millis(APPLY_WAIT_MS)).await
     }
 
-    /// Waits up to `timeout` for this node to apply a log index, and returns whether it has. After a timeout, later calls return
-    /// at once, until that index is applied or the term changes.
+    /// Waits up to `timeout` for this node to apply a log index, and returns whether it has. After a timeout,
+    /// later calls return at once, until that index is applied or the term changes.
     pub(crate) async fn applies_within(&self, index: u64, timeout: Duration) -> bool {
         let is_applied = self.replica.reader.applied_index() >= Some(index);
         if is_applied || self.is_behind() {
@@ -81,21 +85,23 @@ impl Lag {
         is_applied
     }
 
-    /// Records that a client is about to get a reply from the leader at `revision`, which this node may not have applied yet.
-    /// Only the highest such revision is kept.
+    /// Records that a client is about to get a reply from the leader at `revision`, which this node may not
+    /// have applied yet. Only the highest such revision is kept.
     pub(crate) fn note_returned(&self, revision: Revision) {
         self.shown.fetch_max(revision.0, Ordering::AcqRel);
     }
 
-    /// The highest revision that this node has returned to a client, if this node has not applied that revision yet, and
-    /// otherwise `None`. A lagging node can return such a revision by passing on the leader's reply.
+    /// The highest revision that this node has returned to a client, if this node has not applied that
+    /// revision yet, and otherwise `None`. A lagging node can return such a revision by passing on the
+    /// leader's reply.
     pub(crate) fn returned_but_unapplied(&self) -> Option<Revision> {
         Some(Revision(self.shown.load(Ordering::Acquire)))
             .filter(|shown| *shown > self.replica.reader.revision())
     }
 
-    /// Waits until this node has applied `revision`, or seems cut off from the cluster. A node counts as cut off once it has
-    /// heard no leader for the expected failover time, at most `SILENCE_MAX_MS`. A node that leads keeps waiting.
+    /// Waits until this node has applied `revision`, or seems cut off from the cluster. A node counts as cut
+    /// off once it has heard no leader for the expected failover time, at most `SILENCE_MAX_MS`. A node that
+    /// leads keeps waiting.
     pub(crate) async fn applied_or_cut_off(&self, revision: Revision) {
         let Replica { reader, consensus, timings, started_at, .. } = &*self.replica;
         let applied = async {
@@ -132,9 +138,10 @@ impl Lag {
         self.has_caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether this node has caught up with the leader at least once since it started. If so, its state includes every revision
-    /// that it returned to clients before the restart, because those revisions were already committed. The node cannot check
-    /// that directly, because it does not store on disk which revisions it has returned.
+    /// Whether this node has caught up with the leader at least once since it started. If so, its state
+    /// includes every revision that it returned to clients before the restart, because those revisions were
+    /// already committed. The node cannot check that directly, because it does not store on disk which
+    /// revisions it has returned.
     pub(crate) fn has_caught_up_since_start(&self) -> bool {
         let Replica { reader, consensus, started_at, .. } = &*self.replica;
         self.has_caught_up.load(Ordering::Acquire)

@@ -1,7 +1,8 @@
-//! Tracks whether this member is cut off, which means that it has had no leader for longer than an election takes.
+//! Tracks whether this member is cut off, which means that it has had no leader for longer than an election
+//! takes.
 //!
-//! A member cannot tell whether it has lost its peers or the cluster has lost its quorum, so both count. One task polls
-//! Raft, so that a request to a healthy member only reads a flag.
+//! A member cannot tell whether it has lost its peers or the cluster has lost its quorum, so both count. One
+//! task polls Raft, so that a request to a healthy member only reads a flag.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -11,8 +12,9 @@ use tokio::sync::watch;
 
 use crate::replica::Replica;
 
-/// Time without a leader after which a member counts as cut off, unless its election timeouts need more. Kubernetes'
-/// controllers make two attempts of 5 s to renew their leadership, and the second one must not be held.
+/// Time without a leader after which a member counts as cut off, unless its election timeouts need more.
+/// Kubernetes' controllers make two attempts of 5 s to renew their leadership, and the second one must not be
+/// held.
 const CUT_OFF_AFTER_MS: u64 = 3_000;
 
 /// Reports whether this member is cut off from the leader.
@@ -49,7 +51,8 @@ impl LeaderContact {
 
 /// Checks in each heartbeat interval whether the member is cut off. Runs until the replica is dropped.
 async fn publish(replica: Weak<Replica>, sender: watch::Sender<bool>) {
-    // Keep the latest contact here, because Raft forgets a leader's last confirmation when that leader steps down.
+    // Keep the latest contact here, because Raft forgets a leader's last confirmation when that leader steps
+    // down.
     let mut contact_at = Instant::now();
     while let Some(replica) = replica.upgrade() {
         contact_at = last_contact(&replica).map_or(contact_at, |at| at.max(contact_at));
@@ -69,7 +72,8 @@ async fn publish(replica: Weak<Replica>, sender: watch::Sender<bool>) {
 fn last_contact(replica: &Replica) -> Option<Instant> {
     let Replica { consensus, raft, .. } = replica;
     match replica.route() {
-        // A node that is no running member never counts as cut off, because it has more precise errors for its clients.
+        // A node that is no running member never counts as cut off, because it has more precise errors for
+        // its clients.
         Route::NotInitialized | Route::Stopped(_) => Some(Instant::now()),
         _ if replica.is_removed() => Some(Instant::now()),
         Route::Local => observe::with_metrics(raft, |metrics| consensus.quorum.confirmed_at(metrics)),

@@ -1,8 +1,9 @@
 //! Decides in which heartbeat intervals a follower polls its leader.
 //!
-//! A poll returns the leader's status (its view): when a majority last confirmed the leader, and each member's progress.
-//! Heartbeats carry that status too. But a poll's copy is up to one interval newer, and a poll also measures the round-trip
-//! time. Only writes and stale reads benefit from this, so an idle follower skips polls.
+//! A poll returns the leader's status (its view): when a majority last confirmed the leader, and each
+//! member's progress. Heartbeats carry that status too. But a poll's copy is up to one interval newer, and a
+//! poll also measures the round-trip time. Only writes and stale reads benefit from this, so an idle follower
+//! skips polls.
 //!
 //! # Invariants
 //!
@@ -12,16 +13,18 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 
-/// A follower counts as idle, and may skip polling the leader, once its `Activity` has not changed for this many heartbeat intervals.
+/// A follower counts as idle, and may skip polling the leader, once its `Activity` has not changed for this
+/// many heartbeat intervals.
 const IDLE_AFTER_INTERVALS: u32 = 25;
 
-/// The values that are compared between heartbeat intervals to detect an idle follower. A change in any of them counts as activity.
+/// The values that are compared between heartbeat intervals to detect an idle follower. A change in any of
+/// them counts as activity.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Activity {
     pub leader: NodeId,
     pub applied_index: Option<u64>,
-    /// The number of stale reads so far. They count as activity because each reports the age of this node's state, and polling
-    /// the leader keeps that age low.
+    /// The number of stale reads so far. They count as activity because each reports the age of this node's
+    /// state, and polling the leader keeps that age low.
     pub stale_read_count: u64,
 }
 
@@ -33,9 +36,9 @@ pub(crate) struct PollPace {
 }
 
 impl PollPace {
-    /// Whether to poll the leader now. It must be called once in each heartbeat `interval`. An active follower always polls. An
-    /// idle one polls only if the heartbeats with the leader's status (its view) are late or missing. `carried_ago` is the time
-    /// since the last such heartbeat.
+    /// Whether to poll the leader now. It must be called once in each heartbeat `interval`. An active
+    /// follower always polls. An idle one polls only if the heartbeats with the leader's status (its view)
+    /// are late or missing. `carried_ago` is the time since the last such heartbeat.
     pub fn is_due(&mut self, activity: Activity, carried_ago: Option<Duration>, interval: Duration) -> bool {
         let is_unchanged = self.activity.replace(activity) == Some(activity);
         self.unchanged_count = if is_unchanged { self.unchanged_count.saturating_add(1) } else { 0 };

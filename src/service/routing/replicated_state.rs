@@ -1,4 +1,5 @@
-//! Lets any member use the replicated state machine: run a write through the leader, or wait until a local read is linearizable.
+//! Lets any member use the replicated state machine: run a write through the leader, or wait until a local
+//! read is linearizable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,11 +22,12 @@ use crate::offload::Offload;
 use crate::replica::Replica;
 use crate::{deadline, kv_error, left, millis, upgrade};
 
-/// After the leader has applied a write, the reply to the client is held for at most this long, until this node has applied the
-/// write too.
+/// After the leader has applied a write, the reply to the client is held for at most this long, until this
+/// node has applied the write too.
 const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
 
-/// Values up to this total size are compressed in the request's own task, in less than a millisecond. Larger ones use a thread.
+/// Values up to this total size are compressed in the request's own task, in less than a millisecond. Larger
+/// ones use a thread.
 const COMPRESS_IN_TASK_MAX_BYTES: usize = 128 * 1024;
 
 /// Runs this node's writes through the leader, and makes its reads wait until they are linearizable.
@@ -35,8 +37,8 @@ pub struct ReplicatedState {
     pub(crate) lag: Lag,
     /// Whether this node is cut off from the leader.
     pub leader_contact: LeaderContact,
-    /// Gets read indexes from the leader, with one request for a whole batch of reads. A read index is the log index that a read
-    /// must wait for.
+    /// Gets read indexes from the leader, with one request for a whole batch of reads. A read index is the
+    /// log index that a read must wait for.
     read_index: Rounds<(), u64>,
     /// Moves the compression of long values to blocking threads.
     offload: Offload,
@@ -64,16 +66,16 @@ impl ReplicatedState {
         self.await_linearizable(deadline()).await
     }
 
-    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this node lags, it then
-    /// waits up to `OWN_APPLY_TIMEOUT_MS` until this node has applied the write too. That way this node's reads and watches show
-    /// what its clients have written.
+    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this
+    /// node lags, it then waits up to `OWN_APPLY_TIMEOUT_MS` until this node has applied the write too. That
+    /// way this node's reads and watches show what its clients have written.
     pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
 
-    /// Runs a write through the leader like [`Self::run`], and also returns the write's log index. It fills in fields of
-    /// `request`, such as the timestamp and the nonce. Afterwards `request` equals the logged request, except that its values
-    /// stay uncompressed.
+    /// Runs a write through the leader like [`Self::run`], and also returns the write's log index. It fills
+    /// in fields of `request`, such as the timestamp and the nonce. Afterwards `request` equals the logged
+    /// request, except that its values stay uncompressed.
     pub(crate) async fn run_at_index(
         &self,
         request: &mut Request,
@@ -110,8 +112,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Encodes a request for the log. Its values may be compressed, but only if compression is on and all members can read
-    /// compressed values.
+    /// Encodes a request for the log. Its values may be compressed, but only if compression is on and all
+    /// members can read compressed values.
     async fn encode(&self, request: &mut Request) -> Result<Proposal, KvError> {
         let values = if self.replica.compresses_values { Values::of(request) } else { None };
         let packed = match values {
@@ -135,8 +137,8 @@ impl ReplicatedState {
         loop {
             let term = replica.term();
             let index = self.confirmed_index(until).await?;
-            // The read index may belong to an entry that the leader has flushed but not committed. That entry can be lost if the
-            // leader changes, so get a new read index whenever the term changes.
+            // The read index may belong to an entry that the leader has flushed but not committed. That entry
+            // can be lost if the leader changes, so get a new read index whenever the term changes.
             let applied = async {
                 let pause = Duration::from_millis(replica.timings.heartbeat_interval_ms);
                 while tokio::time::timeout(pause, replica.reader.applied(index)).await.is_err() {
@@ -177,7 +179,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Asks the leader for the log index that a linearizable read must wait for. It covers all that was committed when the call began.
+    /// Asks the leader for the log index that a linearizable read must wait for. It covers all that was
+    /// committed when the call began.
     pub(crate) async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
         let applied = self.replica.reader.applied_index();
         let confirmed = tokio::select! {
@@ -198,16 +201,16 @@ impl ReplicatedState {
         if self.replica.ensure_version(needed).is_ok() {
             return Ok(());
         }
-        // Catch up before refusing the request, because the cluster version may have been raised in an entry that this node has
-        // not applied yet.
+        // Catch up before refusing the request, because the cluster version may have been raised in an entry
+        // that this node has not applied yet.
         Box::pin(self.await_linearizable(until)).await?;
         Box::pin(upgrade::await_first_version(&self.replica)).await;
         self.replica.ensure_version(needed)
     }
 }
 
-/// Whether linearizable reads skip confirming with the leader, and so behave like stale reads. It is true only if the simulation
-/// has injected that bug.
+/// Whether linearizable reads skip confirming with the leader, and so behave like stale reads. It is true
+/// only if the simulation has injected that bug.
 fn skips_confirmation() -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
@@ -223,8 +226,8 @@ async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u
     match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
         Ok(other) => panic!("a read index was answered with {other:?}"),
-        // A read changes nothing, so it must not fail with `OutcomeUnknown`. Here that error means only that the leadership was
-        // not confirmed, so report `NoQuorum` instead.
+        // A read changes nothing, so it must not fail with `OutcomeUnknown`. Here that error means only that
+        // the leadership was not confirmed, so report `NoQuorum` instead.
         Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
             router.replica.ensure_member()?;
             let reason = "the leader could not confirm with a majority that it still leads".to_owned();

@@ -60,8 +60,9 @@ impl Router {
         }
     }
 
-    /// Serves a request on this node, which is the leader. A control call, such as a membership change, is not served directly.
-    /// It goes through this node's control actor, just as control calls from other members do.
+    /// Serves a request on this node, which is the leader. A control call, such as a membership change, is
+    /// not served directly. It goes through this node's control actor, just as control calls from other
+    /// members do.
     pub(crate) async fn lead(&self, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
         let Some(control) = self.control_for(request) else {
             return self.serve_here(request.clone(), bound_ms).await;
@@ -74,8 +75,8 @@ impl Router {
         self.control.as_deref().filter(|_| request.is_control_call())
     }
 
-    /// Makes one attempt to send `request` to `leader`, which is another node. The attempt ends with an unknown outcome if the
-    /// leader changes before it answers.
+    /// Makes one attempt to send `request` to `leader`, which is another node. The attempt ends with an
+    /// unknown outcome if the leader changes before it answers.
     async fn ask(
         &self,
         leader: NodeId,
@@ -88,15 +89,16 @@ impl Router {
         // changes.
         let deposed = async {
             consensus.deposed(raft, leader).await;
-            // If some leader was heard recently, the old leader may have transferred the leadership instead of dying, so it may
-            // still answer. A request that cannot be retried would fail without that answer, so wait one more election timeout
-            // for it.
+            // If some leader was heard recently, the old leader may have transferred the leadership instead
+            // of dying, so it may still answer. A request that cannot be retried would fail without that
+            // answer, so wait one more election timeout for it.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
             if !repeatable && consensus.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;
             }
         };
-        // Once `REQUEST_TIMEOUT_MS` has passed, a write with a longer timeout gives up if this node has no leader.
+        // Once `REQUEST_TIMEOUT_MS` has passed, a write with a longer timeout gives up if this node has no
+        // leader.
         let silent = async {
             tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS)).await;
             while self.replica.has_leader() || !matches!(request, ForwardRequest::Propose(_)) {
@@ -184,7 +186,8 @@ impl Router {
     }
 }
 
-/// Checks in each heartbeat interval whether a poll of the leader is due, and sends it. Runs until the router is dropped.
+/// Checks in each heartbeat interval whether a poll of the leader is due, and sends it. Runs until the router
+/// is dropped.
 pub(crate) async fn follow_leader(router: Weak<Router>) {
     let mut pace = PollPace::default();
     while let Some(router) = router.upgrade() {

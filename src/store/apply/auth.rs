@@ -49,7 +49,8 @@ impl Applier<'_> {
             }
             Change::GrantRole(grant) => {
                 let mut user = self.user(&grant.user)?;
-                // The role `root` can be granted even if it was never created, because it has no list of permissions.
+                // The role `root` can be granted even if it was never created, because it has no list of
+                // permissions.
                 if grant.role != ROOT {
                     self.role(&grant.role)?;
                 }

@@ -1,7 +1,8 @@
-//! Lets a follower answer a forwarded write from its own state machine, without waiting for the leader's reply.
+//! Lets a follower answer a forwarded write from its own state machine, without waiting for the leader's
+//! reply.
 //!
-//! Every replica computes the same reply, so a follower that applies a write before the leader's reply arrives can answer its
-//! client at once. It recognizes the write by the nonce in the request.
+//! Every replica computes the same reply, so a follower that applies a write before the leader's reply
+//! arrives can answer its client at once. It recognizes the write by the nonce in the request.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -15,8 +16,8 @@ use crate::types::{Applied, TypeConfig};
 /// A write's log index and its reply.
 type Written = (u64, Reply);
 
-/// The forwarded writes whose callers wait for this node to apply them, keyed by nonce. Each belongs to a client's request, so
-/// the limit on requests also bounds this map.
+/// The forwarded writes whose callers wait for this node to apply them, keyed by nonce. Each belongs to a
+/// client's request, so the limit on requests also bounds this map.
 #[derive(Debug, Default)]
 pub struct AwaitedWrites(Mutex<HashMap<u64, oneshot::Sender<Written>>>);
 
@@ -29,8 +30,8 @@ impl AwaitedWrites {
         AwaitedWrite { all: self, nonce, written }
     }
 
-    /// Unregisters the write with this nonce, which is at log index `index`, and returns the responder that delivers its reply.
-    /// Returns `None` if no task waits for that write.
+    /// Unregisters the write with this nonce, which is at log index `index`, and returns the responder that
+    /// delivers its reply. Returns `None` if no task waits for that write.
     pub(crate) fn responder(&self, nonce: u64, index: u64) -> Option<Responder> {
         if nonce == 0 {
             return None;
@@ -52,16 +53,17 @@ pub struct AwaitedWrite<'a> {
 }
 
 impl AwaitedWrite<'_> {
-    /// The random number that the caller must put in the request's `nonce`, so that this node recognizes the write when it applies it.
+    /// The random number that the caller must put in the request's `nonce`, so that this node recognizes the
+    /// write when it applies it.
     pub fn nonce(&self) -> u64 {
         self.nonce
     }
 
-    /// Waits until this node has applied the write, and returns its log index and reply. It never returns if the write reaches
-    /// this node inside a snapshot.
+    /// Waits until this node has applied the write, and returns its log index and reply. It never returns if
+    /// the write reaches this node inside a snapshot.
     ///
-    /// Returns `None` if the write was refused. The refusal is not passed on, because the right error for the client depends on
-    /// earlier attempts, which only the caller knows.
+    /// Returns `None` if the write was refused. The refusal is not passed on, because the right error for the
+    /// client depends on earlier attempts, which only the caller knows.
     pub async fn applied(mut self) -> Option<Written> {
         (&mut self.written).await.ok()
     }

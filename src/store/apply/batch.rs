@@ -32,15 +32,16 @@ pub(crate) const APPLY_BATCH_MAX_ENTRIES: usize = 4_096;
 /// A batch is full once its requests have this many bytes, counted before compression.
 pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// A batch is full once its transactions have this many operations. The limit in bytes is not enough, because a decoded
-/// operation can take a hundred times its encoded length.
+/// A batch is full once its transactions have this many operations. The limit in bytes is not enough, because
+/// a decoded operation can take a hundred times its encoded length.
 const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
 
-/// Maximum number of transaction operations in a batch that is applied directly in the async task. A batch with more is applied
-/// on a blocking thread. Applying this many takes a few milliseconds.
+/// Maximum number of transaction operations in a batch that is applied directly in the async task. A batch
+/// with more is applied on a blocking thread. Applying this many takes a few milliseconds.
 pub(crate) const IN_TASK_MAX_OPERATIONS: usize = 2_048;
 
-/// Once a batch's replies reach this many bytes, they are sent before the batch's remaining entries are applied.
+/// Once a batch's replies reach this many bytes, they are sent before the batch's remaining entries are
+/// applied.
 const REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// A log entry with its request decoded.
@@ -60,7 +61,8 @@ impl BatchEntry {
         Self { log_id, payload, fingerprint, is_awaited: true }
     }
 
-    /// Whether the entry may change who has access to the cluster: the admission records of nodes, the users or the roles.
+    /// Whether the entry may change who has access to the cluster: the admission records of nodes, the users
+    /// or the roles.
     pub(crate) fn may_change_access(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
@@ -115,7 +117,8 @@ impl BatchPayload {
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) entries: Vec<BatchEntry>,
-    /// One item for each entry: the responder that delivers the entry's reply, or `None` if no task waits for that reply.
+    /// One item for each entry: the responder that delivers the entry's reply, or `None` if no task waits for
+    /// that reply.
     pub(crate) responders: VecDeque<Option<Responder>>,
     /// Length of the encoded requests.
     pub(crate) bytes: usize,
@@ -126,8 +129,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Builds the next batch: waits for one entry, then adds the entries that are already available, up to the batch limits.
-    /// Returns `None` at the end of the stream.
+    /// Builds the next batch: waits for one entry, then adds the entries that are already available, up to
+    /// the batch limits. Returns `None` at the end of the stream.
     pub(crate) async fn next<S>(entries: &mut S) -> io::Result<Option<Self>>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
@@ -146,19 +149,21 @@ impl Batch {
             batch.bytes += bytes;
             batch.original_bytes += bytes.max(decoded.0.original_bytes());
             batch.push(decoded, responder);
-            // End the batch after an entry that raises the cluster version, because this build may not understand the entries
-            // after it. If it does not, the node must stop, but only after it has applied the new version.
+            // End the batch after an entry that raises the cluster version, because this build may not
+            // understand the entries after it. If it does not, the node must stop, but only after it has
+            // applied the new version.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
                 break;
             }
-            // Take only entries that are ready. Waiting for another entry would delay the replies to those already in the batch.
+            // Take only entries that are ready. Waiting for another entry would delay the replies to those
+            // already in the batch.
             next = entries.next().now_or_never().flatten();
         }
         Ok(if batch.entries.is_empty() { None } else { Some(batch) })
     }
 
-    /// Finds the batch's writes that this node forwarded to the leader and still waits for. Each gets a responder, which
-    /// delivers its reply to the waiting task.
+    /// Finds the batch's writes that this node forwarded to the leader and still waits for. Each gets a
+    /// responder, which delivers its reply to the waiting task.
     pub(crate) fn respond_to(&mut self, awaited: &AwaitedWrites) {
         for (entry, responder) in self.entries.iter_mut().zip(&mut self.responders) {
             if let (BatchPayload::Request(logged), None) = (&entry.payload, &responder) {
@@ -199,7 +204,8 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: Vec<LeaseChange>,
 }
 
-/// Applies `entries` in order, but may stop early. The returned `results` show how many entries were applied. It stops in these cases:
+/// Applies `entries` in order, but may stop early. The returned `results` show how many entries were applied.
+/// It stops in these cases:
 ///
 /// - The replies have reached their size limit.
 /// - The changes that this call has made, and that are not on disk yet, have reached their size limit.
@@ -254,8 +260,8 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             break;
         }
     }
-    // Start a new savepoint, so that the rows written below for the head (the revisions and counters) do not count as part of
-    // the last request's changes.
+    // Start a new savepoint, so that the rows written below for the head (the revisions and counters) do not
+    // count as part of the last request's changes.
     applier.before();
     let (head, leases) = applier.finish();
     if let Some(applied) = applied {
@@ -265,9 +271,9 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     Ok(AppliedBatch { results, summary: StateSummary::new(&head, applied), leases })
 }
 
-/// Applies a request. A large request normally moves (spills) its changes from memory to a temporary file. A committed request
-/// cannot be refused, so if spilling fails, the request is rolled back and applied again entirely in memory. That also leaves
-/// all free disk space for the checkpoint that will store the changes.
+/// Applies a request. A large request normally moves (spills) its changes from memory to a temporary file. A
+/// committed request cannot be refused, so if spilling fails, the request is rolled back and applied again
+/// entirely in memory. That also leaves all free disk space for the checkpoint that will store the changes.
 fn apply_request(
     applier: &mut Applier<'_>,
     before: &ApplierSavepoint,
@@ -286,10 +292,11 @@ fn apply_request(
     }
 }
 
-/// Loads the lineage (the running hash of the log) as of the last applied entry. Returns `None` below cluster version 5.
+/// Loads the lineage (the running hash of the log) as of the last applied entry. Returns `None` below cluster
+/// version 5.
 ///
-/// The hash normally begins when the cluster version is raised to 5. If release 0.1.3 applied that raise and then stopped, no
-/// hash is stored yet, so this function begins it.
+/// The hash normally begins when the cluster version is raised to 5. If release 0.1.3 applied that raise and
+/// then stopped, no hash is stored yet, so this function begins it.
 fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Option<Lineage>, StateError> {
     let stored = Lineage::load(tables)?;
     let (None, Some(applied)) = (stored, applied) else { return Ok(stored) };
@@ -299,19 +306,21 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
             lineage::add_anchor(tables, lineage.anchor)?;
             Ok(Some(lineage))
         }
-        // Treat `NotInMemory` (the version cannot be read without the disk) as a version below 5. `Lineage::load` above found no
-        // hash without needing the disk, so an earlier batch must have made the same lookup. That batch also read the version,
-        // and would have stored a hash if the version were 5 or higher.
+        // Treat `NotInMemory` (the version cannot be read without the disk) as a version below 5.
+        // `Lineage::load` above found no hash without needing the disk, so an earlier batch must have made
+        // the same lookup. That batch also read the version, and would have stored a hash if the version were
+        // 5 or higher.
         Ok(_) | Err(StateError::NotInMemory) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Adds an entry that was just applied to the log's running hash, and returns the new hash. Hashing begins with the entry that
-/// raises the cluster version to 5. Before that, it returns `None`.
+/// Adds an entry that was just applied to the log's running hash, and returns the new hash. Hashing begins
+/// with the entry that raises the cluster version to 5. Before that, it returns `None`.
 ///
-/// Some hashes are also stored in the state, as anchors, so that members can still compare their logs after the entries are
-/// purged. An anchor is stored for the first hashed entry, and for each leader's first entry and first request.
+/// Some hashes are also stored in the state, as anchors, so that members can still compare their logs after
+/// the entries are purged. An anchor is stored for the first hashed entry, and for each leader's first entry
+/// and first request.
 fn extend_lineage(
     tables: &mut TableWriter,
     before: Option<Lineage>,
@@ -386,16 +395,17 @@ impl StateSummary {
     }
 }
 
-/// The summary of the newest state, readable without a lock. Its fields are updated one by one, after the new state has become
-/// visible to readers. So a reader may see a newer revision with an older applied index, but never the reverse.
+/// The summary of the newest state, readable without a lock. Its fields are updated one by one, after the new
+/// state has become visible to readers. So a reader may see a newer revision with an older applied index, but
+/// never the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedSummary {
     revision: AtomicU64,
     compacted: AtomicU64,
     /// The applied index plus one, or 0 if nothing is applied.
     applied: AtomicU64,
-    /// Two values packed into one number. The lowest bit says whether authentication is on. The other bits hold the auth
-    /// revision, which counts the changes to users and roles.
+    /// Two values packed into one number. The lowest bit says whether authentication is on. The other bits
+    /// hold the auth revision, which counts the changes to users and roles.
     auth: AtomicU64,
     keys: AtomicU64,
     leases: AtomicU64,

@@ -1,28 +1,31 @@
-//! Limits on how much one write may read, return and delete. They exist because all other writes wait while a write is applied.
+//! Limits on how much one write may read, return and delete. They exist because all other writes wait while a
+//! write is applied.
 //!
-//! These limits decide the result of a logged request, so they must stay as they are. Changing a limit needs a new cluster version.
+//! These limits decide the result of a logged request, so they must stay as they are. Changing a limit needs
+//! a new cluster version.
 
 use aspen_model::{KvError, Request, limits};
 
-/// The most bytes of keys that one write may delete in cluster version 1. The limit exists because the history keeps each
-/// deleted key until a compaction.
+/// The most bytes of keys that one write may delete in cluster version 1. The limit exists because the
+/// history keeps each deleted key until a compaction.
 pub const DELETE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most bytes of keys that one write may delete from cluster version 2 on. It is enough for a million keys of the length
-/// that Kubernetes uses.
+/// The most bytes of keys that one write may delete from cluster version 2 on. It is enough for a million
+/// keys of the length that Kubernetes uses.
 pub const DELETE_CEILING_BYTES: usize = 256 * 1024 * 1024;
 
 /// The most bytes of keys and values that one write may compare and read in cluster version 1.
 const SCAN_MAX_BYTES: usize = 128 * 1024 * 1024;
 
-/// Bytes that one write may compare and read from cluster version 2 on. This equals etcd's default quota for its whole database.
+/// Bytes that one write may compare and read from cluster version 2 on. This equals etcd's default quota for
+/// its whole database.
 const SCAN_CEILING_BYTES: usize = 2 * 1024 * 1024 * 1024;
 
-/// The most bytes of old values that one write may copy through puts with `ignore_value`. It is enough for 128 values of the
-/// largest size that etcd accepts by default.
+/// The most bytes of old values that one write may copy through puts with `ignore_value`. It is enough for
+/// 128 values of the largest size that etcd accepts by default.
 ///
-/// It applies to writes with `may_defer_keys`, in place of the usual limit on returned bytes. Such a write needs no limit on its
-/// returned keys, because they can be read from the history afterwards.
+/// It applies to writes with `may_defer_keys`, in place of the usual limit on returned bytes. Such a write
+/// needs no limit on its returned keys, because they can be read from the history afterwards.
 pub const COPY_CEILING_BYTES: usize = limits::TXN_OPS_MAX_COUNT * limits::REQUEST_MAX_BYTES;
 
 const _: () = assert!(limits::KEY_MAX_BYTES <= DELETE_MAX_BYTES);
@@ -54,14 +57,15 @@ impl Limit {
 /// How much a write may still read, return and delete, in all its operations together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
-    /// The limit on bytes of keys and values that the write returns, or copies through puts with `ignore_value`.
+    /// The limit on bytes of keys and values that the write returns, or copies through puts with
+    /// `ignore_value`.
     pub(crate) returned_bytes: Limit,
     /// Bytes of keys and values that the write compares or reads.
     pub(crate) scanned_bytes: Limit,
     /// How many more rows the write may read for range reads at past revisions.
     pub(crate) old_rows: usize,
-    /// What happens if a range read in key order exceeds `returned_bytes`. If true, the read returns only its first keys. If
-    /// false, the write is refused.
+    /// What happens if a range read in key order exceeds `returned_bytes`. If true, the read returns only its
+    /// first keys. If false, the write is refused.
     pub(crate) cuts_ranges: bool,
     pub(crate) deleted_keys: Limit,
     pub(crate) deleted_bytes: Limit,

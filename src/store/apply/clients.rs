@@ -1,5 +1,5 @@
-//! Adds and revokes the cluster's registered clients, and redeems their tickets. A ticket is a secret with which a client
-//! registers its public key. Redeeming it stores that key in the client's record.
+//! Adds and revokes the cluster's registered clients, and redeems their tickets. A ticket is a secret with
+//! which a client registers its public key. Redeeming it stores that key in the client's record.
 
 use aspen_model::{AuthError, AuthNoun, CLIENTS_MAX_COUNT, Client, ClientRedemption, ROOT};
 use prost::Message;
@@ -34,8 +34,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Redeems a client's ticket, which binds the client to the redeeming public key. The same key may redeem the ticket again,
-    /// because a client asks several members at once.
+    /// Redeems a client's ticket, which binds the client to the redeeming public key. The same key may redeem
+    /// the ticket again, because a client asks several members at once.
     pub(super) fn redeem_client_ticket(
         &mut self,
         redemption: &ClientRedemption,
@@ -52,7 +52,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes a deleted role from every registered client, so that a later role with the same name grants them nothing.
+    /// Removes a deleted role from every registered client, so that a later role with the same name grants
+    /// them nothing.
     pub(super) fn take_role_from_clients(&mut self, role: &String) -> Result<(), Failure> {
         for mut client in all_clients(self.tables)?.into_iter().filter(|client| client.roles.contains(role)) {
             client.roles.retain(|granted| granted != role);

@@ -1,7 +1,7 @@
 //! Compacts the history, and purges its rows.
 //!
-//! A compaction takes effect at once: older revisions can no longer be read. A purge then deletes the rows that only those
-//! revisions needed, a bounded number at a time.
+//! A compaction takes effect at once: older revisions can no longer be read. A purge then deletes the rows
+//! that only those revisions needed, a bounded number at a time.
 
 use std::ops::Bound;
 
@@ -14,7 +14,8 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 use crate::mvcc::{head, times, value};
 
-/// A change at or before the compacted revision, with what a purge needs to find the rows that the change made obsolete.
+/// A change at or before the compacted revision, with what a purge needs to find the rows that the change
+/// made obsolete.
 struct ToPurge {
     change: ChangeId,
     /// The earlier change whose value this change replaced.
@@ -39,9 +40,9 @@ impl Applier<'_> {
 
     /// Compacts at `requested`, by the rules of cluster version 2 and later.
     ///
-    /// The purge, which deletes compacted rows, records how far it has got. If that position is partway through the previously
-    /// compacted revision, it is moved back to the start of that revision. The purge had kept that revision's deletion records
-    /// for watches, and must now visit them again to remove them.
+    /// The purge, which deletes compacted rows, records how far it has got. If that position is partway
+    /// through the previously compacted revision, it is moved back to the start of that revision. The purge
+    /// had kept that revision's deletion records for watches, and must now visit them again to remove them.
     pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
         let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
         self.compact(requested)?;
@@ -52,18 +53,18 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Does one bounded step of the purge, which deletes the changes that were overwritten or deleted up to the compacted
-    /// revision, the oldest first. The value that each key has at the compacted revision is kept. The reply says whether more
-    /// steps are needed.
+    /// Does one bounded step of the purge, which deletes the changes that were overwritten or deleted up to
+    /// the compacted revision, the oldest first. The value that each key has at the compacted revision is
+    /// kept. The reply says whether more steps are needed.
     ///
-    /// Deletions at the compacted revision are kept until the next compaction, because a watch that begins at that revision must
-    /// report them.
+    /// Deletions at the compacted revision are kept until the next compaction, because a watch that begins at
+    /// that revision must report them.
     pub(super) fn purge(&mut self, max_bytes: usize) -> Result<HistoryPurgeReply, StateError> {
         let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
         for ToPurge { change, superseded, deleted } in &changes {
-            // If the compacted revision wrote a key twice, keep the overwritten change too, because a watch can still begin at
-            // that revision.
+            // If the compacted revision wrote a key twice, keep the overwritten change too, because a watch
+            // can still begin at that revision.
             if let Some(superseded) = superseded.filter(|superseded| superseded.revision < compacted) {
                 self.tables.remove(Table::Changes, &superseded.to_key());
             }
@@ -81,7 +82,8 @@ impl Applier<'_> {
         Ok(HistoryPurgeReply { more: more || has_more_times })
     }
 
-    /// Returns the changes that the next purge step handles, and whether more remain up to the compacted revision.
+    /// Returns the changes that the next purge step handles, and whether more remain up to the compacted
+    /// revision.
     fn next_to_purge(&self, max_bytes: usize) -> Result<(Vec<ToPurge>, bool), StateError> {
         let purged = head::load_purged(self.tables)?.map(ChangeId::to_key);
         let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
@@ -103,7 +105,8 @@ impl Applier<'_> {
                 change: ChangeId::from_key(&key)?,
                 superseded: match changed.previous {
                     Previous::Put(superseded) => Some(superseded),
-                    // If the key's previous change was a deletion, the purge has already removed that change's row.
+                    // If the key's previous change was a deletion, the purge has already removed that
+                    // change's row.
                     Previous::None | Previous::Deleted(_) => None,
                 },
                 deleted: changed.live.is_none().then(|| sealed.part(changed.key)),
@@ -112,7 +115,8 @@ impl Applier<'_> {
         Ok((changes, false))
     }
 
-    /// Removes the tombstone that the deletion `change` left for `key`. A tombstone from a later deletion of the key is kept.
+    /// Removes the tombstone that the deletion `change` left for `key`. A tombstone from a later deletion of
+    /// the key is kept.
     pub(crate) fn drop_tombstone(&mut self, key: &[u8], change: ChangeId) -> Result<(), StateError> {
         let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(()) };
         let (deleted, _) = encoding::verify_and_decode::<ChangeId>(Table::Tombstones, key, &sealed)?;
@@ -123,8 +127,8 @@ impl Applier<'_> {
     }
 }
 
-/// Returns the highest possible change ID before `revision`. A purge that resumes after this ID starts with the first change of
-/// `revision`.
+/// Returns the highest possible change ID before `revision`. A purge that resumes after this ID starts with
+/// the first change of `revision`.
 fn last_before(revision: Revision) -> ChangeId {
     ChangeId { revision: Revision(revision.0 - 1), sub: u32::MAX }
 }

@@ -14,8 +14,9 @@ use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::read;
 use crate::mvcc::tables::Tables;
 
-/// Evaluates the comparisons of a read-only transaction. Returns one flag for `txn` and one for each nested transaction that is
-/// reached, which is true if its `success` branch runs. The comparisons have the same limits as those of a write.
+/// Evaluates the comparisons of a read-only transaction. Returns one flag for `txn` and one for each nested
+/// transaction that is reached, which is true if its `success` branch runs. The comparisons have the same
+/// limits as those of a write.
 pub(crate) fn choose_branches(
     tables: &Tables,
     txn: &TxnRequest,
@@ -52,7 +53,8 @@ pub(super) fn choose(
     Ok(())
 }
 
-/// Whether a comparison holds for each key of its range. A range without keys counts as one key that does not exist.
+/// Whether a comparison holds for each key of its range. A range without keys counts as one key that does not
+/// exist.
 fn holds(
     tables: &Tables,
     compare: &Compare,
@@ -73,8 +75,8 @@ fn holds(
     if is_any_there { Ok(holds) } else { holds_for(tables, compare, None, budget) }
 }
 
-/// Whether a comparison holds for one key. For a missing key (`found` is `None`), the version, revisions and lease count as 0,
-/// and every comparison of the value is false.
+/// Whether a comparison holds for one key. For a missing key (`found` is `None`), the version, revisions and
+/// lease count as 0, and every comparison of the value is false.
 fn holds_for(
     tables: &Tables,
     compare: &Compare,

@@ -1,16 +1,18 @@
 //! Compresses the values of a request, on the member that receives the request from the client.
 //!
-//! A logged request ends with a trailer of extra fields. If the trailer has `original_bytes`, all of the request's values are
-//! packed, that is, tagged as compressed or plain (`format/packed.rs`). This covers the values in puts, in a restore's rows, and
-//! in events mirrored from another cluster. Keys, and the operands of comparisons, are never compressed.
+//! A logged request ends with a trailer of extra fields. If the trailer has `original_bytes`, all of the
+//! request's values are packed, that is, tagged as compressed or plain (`format/packed.rs`). This covers the
+//! values in puts, in a restore's rows, and in events mirrored from another cluster. Keys, and the operands
+//! of comparisons, are never compressed.
 //!
-//! Applying the request copies the packed values into the tables unchanged. So all replicas store the same bytes, whatever their
-//! own settings and compression libraries are.
+//! Applying the request copies the packed values into the tables unchanged. So all replicas store the same
+//! bytes, whatever their own settings and compression libraries are.
 //!
 //! # Invariants
 //!
 //! - A request is logged with packed values only if that makes it shorter.
-//! - Size limits apply to the original request, and decompressing a request takes no more memory than those limits allow.
+//! - Size limits apply to the original request, and decompressing a request takes no more memory than those
+//!   limits allow.
 
 use std::mem;
 
@@ -28,15 +30,16 @@ use crate::mvcc::error::DecodeRequestError;
 use crate::mvcc::logged::{LoggedRequest, Trailer};
 use crate::types::Proposal;
 
-/// The values collected from a request, so that they can be compressed on another thread. They share the request's memory
-/// instead of copying it.
+/// The values collected from a request, so that they can be compressed on another thread. They share the
+/// request's memory instead of copying it.
 pub struct Values {
     fields: Vec<Bytes>,
     are_rows: bool,
 }
 
 impl Values {
-    /// Collects the values of `request`, which is left unchanged. Returns `None` if all values are too short to be compressed.
+    /// Collects the values of `request`, which is left unchanged. Returns `None` if all values are too short
+    /// to be compressed.
     pub fn of(request: &mut Request) -> Option<Self> {
         let mut count = 0;
         let mut longest = 0;
@@ -54,7 +57,8 @@ impl Values {
         self.fields.iter().map(Bytes::len).sum()
     }
 
-    /// Compresses the values that shrink, and tags each value as compressed or plain. Returns `None` if no value shrinks.
+    /// Compresses the values that shrink, and tags each value as compressed or plain. Returns `None` if no
+    /// value shrinks.
     pub fn compress(self) -> Option<PackedValues> {
         let packed = if self.are_rows { vec![pack_rows(&self.fields[0])?] } else { pack(&self.fields)? };
         Some(PackedValues(packed))
@@ -65,8 +69,9 @@ impl Values {
 pub struct PackedValues(Vec<Bytes>);
 
 impl PackedValues {
-    /// Encodes `request` for the log with these compressed values in place of its own, unless that would not make it shorter.
-    /// `request` must be the request that the values came from, and is left unchanged. The cluster must have version 4 or later.
+    /// Encodes `request` for the log with these compressed values in place of its own, unless that would not
+    /// make it shorter. `request` must be the request that the values came from, and is left unchanged. The
+    /// cluster must have version 4 or later.
     ///
     /// # Errors
     /// [`KvError::RequestTooLarge`], if the request is too long before compression.
@@ -97,8 +102,8 @@ pub(crate) fn encode_compressed(request: &Request) -> Result<Proposal, KvError> 
     }
 }
 
-/// The length of a proposal before compression. It does not decode the proposal's operation, so it takes no longer for a large
-/// proposal than for a small one.
+/// The length of a proposal before compression. It does not decode the proposal's operation, so it takes no
+/// longer for a large proposal than for a small one.
 pub fn original_bytes(proposal: &Proposal) -> usize {
     let bytes = Trailer::decode(&proposal.0[..]).map_or(0, |trailer| trailer.original_bytes);
     usize::try_from(bytes).unwrap_or(usize::MAX).max(proposal.0.len())
@@ -107,7 +112,8 @@ pub fn original_bytes(proposal: &Proposal) -> usize {
 /// Decompresses the values of a logged request, and returns the request as it was before compression.
 ///
 /// # Errors
-/// If a value cannot be decompressed, or the result does not have the length that was recorded with the request.
+/// If a value cannot be decompressed, or the result does not have the length that was recorded with the
+/// request.
 pub fn expand(LoggedRequest { mut request, trailer }: LoggedRequest) -> Result<Request, DecodeRequestError> {
     let bytes = usize::try_from(trailer.original_bytes).unwrap_or(usize::MAX);
     if bytes == 0 {
@@ -156,7 +162,8 @@ pub(crate) fn expand_rows(packed: &Bytes, max_bytes: usize) -> Result<Bytes, Exp
     Ok(rows.into())
 }
 
-/// Compresses the values that shrink, and tags each value as compressed or plain. Returns `None` if none shrinks.
+/// Compresses the values that shrink, and tags each value as compressed or plain. Returns `None` if none
+/// shrinks.
 fn pack(values: &[impl AsRef<[u8]>]) -> Option<Vec<Bytes>> {
     let values = values.iter().map(AsRef::as_ref);
     let (before, first) =
@@ -167,8 +174,8 @@ fn pack(values: &[impl AsRef<[u8]>]) -> Option<Vec<Bytes>> {
     Some(earlier.chain([first]).chain(later).map(Bytes::from).collect())
 }
 
-/// Compresses the values in a restore's chunk. Returns `None` if no value shrinks, or the chunk is malformed or has an old
-/// layout. Such a chunk is logged unchanged, and is checked when it is applied.
+/// Compresses the values in a restore's chunk. Returns `None` if no value shrinks, or the chunk is malformed
+/// or has an old layout. Such a chunk is logged unchanged, and is checked when it is applied.
 fn pack_rows(rows: &[u8]) -> Option<Bytes> {
     if is_old_chunk(rows) || rows_of(rows).map(|row| row.bytes()).sum::<usize>() != rows.len() {
         return None;

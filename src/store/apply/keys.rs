@@ -1,8 +1,9 @@
 //! Applies puts, deletes and transactions.
 //!
-//! A write can return keys, for example from a range read in a transaction. If the request has `may_defer_keys` and those keys
-//! are many or large, the operation's response has only a header. The member that accepted the request then reads the keys from
-//! its own history ([`crate::state::query`]). So a large reply neither delays other writes, nor makes the write fail.
+//! A write can return keys, for example from a range read in a transaction. If the request has
+//! `may_defer_keys` and those keys are many or large, the operation's response has only a header. The member
+//! that accepted the request then reads the keys from its own history ([`crate::state::query`]). So a large
+//! reply neither delays other writes, nor makes the write fail.
 
 use std::vec;
 
@@ -25,20 +26,21 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::encode_change_row;
 
-/// The most bytes and rows that a write reads directly into its reply. Beyond that, the keys are read from the history
-/// afterwards. The limit is small because thousands of such replies are in flight at a time.
+/// The most bytes and rows that a write reads directly into its reply. Beyond that, the keys are read from
+/// the history afterwards. The limit is small because thousands of such replies are in flight at a time.
 const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
 
-/// The state of one write while it is applied: the chosen transaction branches, the ID of its next change, and its remaining limits.
+/// The state of one write while it is applied: the chosen transaction branches, the ID of its next change,
+/// and its remaining limits.
 pub(crate) struct WriteContext {
-    /// The outcome of each transaction's comparisons: true if its `success` branch runs. The transactions, including nested
-    /// ones, are in the order in which they are reached.
+    /// The outcome of each transaction's comparisons: true if its `success` branch runs. The transactions,
+    /// including nested ones, are in the order in which they are reached.
     choices: vec::IntoIter<bool>,
     pub(crate) next: ChangeId,
     pub(super) budget: Budget,
-    /// How many more bytes and rows the write may read directly into its reply. It is `None` if the reply must contain all keys,
-    /// because the request does not allow reading them from the history later.
+    /// How many more bytes and rows the write may read directly into its reply. It is `None` if the reply
+    /// must contain all keys, because the request does not allow reading them from the history later.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
 }
@@ -68,7 +70,8 @@ impl Applier<'_> {
         Ok(Value::unpack(field).map_err(|error| DecodeRequestError::of_value(self.original_bytes, &error))?)
     }
 
-    /// Applies a put, a delete or a transaction. All its changes get one revision, or are undone if it is refused.
+    /// Applies a put, a delete or a transaction. All its changes get one revision, or are undone if it is
+    /// refused.
     pub(super) fn write(&mut self, request: &Request) -> Result<reply::Outcome, Failure> {
         let mut context = WriteContext::new(self.head.revisions.current, request);
         let savepoint = self.tables.savepoint();
@@ -166,7 +169,8 @@ impl Applier<'_> {
         if let Some(before) = before.filter(|_| returns || put.ignore_value) {
             row = read::ValueRow::find(self.tables, key, &before)?;
             let previous = read::key_value(key, before, row.open(key, &before)?);
-            // With `ignore_value`, the old value is copied into the new change, so it is charged like a returned value.
+            // With `ignore_value`, the old value is copied into the new change, so it is charged like a
+            // returned value.
             context.budget.count_returned(read::cost(&previous))?;
             if put.ignore_value {
                 self.tables.spill_if_full()?;
@@ -192,8 +196,8 @@ impl Applier<'_> {
         Ok(response)
     }
 
-    /// Stores a key's new value and its new metadata, `live`, and records that in the history as the write's next change.
-    /// `before` is the key's previous metadata, or `None` if the key did not exist.
+    /// Stores a key's new value and its new metadata, `live`, and records that in the history as the write's
+    /// next change. `before` is the key's previous metadata, or `None` if the key did not exist.
     pub(super) fn set_key(
         &mut self,
         key: &[u8],

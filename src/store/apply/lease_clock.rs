@@ -1,13 +1,14 @@
 //! Tracks how much time each lease has left. Every member tracks it, but only the leader expires leases.
 //!
-//! Most renewals are not written to the Raft log. A new leader cannot know of them, so it restarts the leases' timers. From
-//! cluster version 3 on, however, the first renewal of each lease in each term is logged. If a term's log has no grant or
-//! renewal of a lease, that lease is called idle, and the next election does not restart its timer. So abandoned leases expire
-//! even while leaders keep changing.
+//! Most renewals are not written to the Raft log. A new leader cannot know of them, so it restarts the
+//! leases' timers. From cluster version 3 on, however, the first renewal of each lease in each term is
+//! logged. If a term's log has no grant or renewal of a lease, that lease is called idle, and the next
+//! election does not restart its timer. So abandoned leases expire even while leaders keep changing.
 //!
 //! # Invariants
 //!
-//! - A lease never expires early: its timer restarts whenever a renewal may have been acknowledged to a client.
+//! - A lease never expires early: its timer restarts whenever a renewal may have been acknowledged to a
+//!   client.
 //! - If any member considers a lease idle, so does a leader that has applied the same entries.
 
 use std::collections::BTreeMap;
@@ -44,7 +45,8 @@ pub enum LeaseChange {
     },
     /// A restore has replaced all leases.
     Restored,
-    /// A new leader has begun its term. During the term, it writes the first renewal of each lease to the Raft log.
+    /// A new leader has begun its term. During the term, it writes the first renewal of each lease to the
+    /// Raft log.
     TermBegan,
 }
 
@@ -52,24 +54,25 @@ pub enum LeaseChange {
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: Mutex<BTreeMap<i64, LeaseTimer>>,
-    /// Whether this node does not know how long ago each lease was last renewed. It is set when the leases are loaded from the
-    /// tables, which do not record that. Another member's report clears it.
+    /// Whether this node does not know how long ago each lease was last renewed. It is set when the leases
+    /// are loaded from the tables, which do not record that. Another member's report clears it.
     lacks_idle_times: AtomicBool,
 }
 
-/// The most leases in one `IdleLeases` report, where each takes about a dozen bytes. For a lease that is left out, the receiving
-/// member assumes the full time to live.
+/// The most leases in one `IdleLeases` report, where each takes about a dozen bytes. For a lease that is left
+/// out, the receiving member assumes the full time to live.
 const IDLE_LEASES_MAX_COUNT: usize = 50_000;
 
 #[derive(Clone, Copy, Debug)]
 struct LeaseTimer {
     ttl: Duration,
     renewed_at: Instant,
-    /// Whether the lease is known to have had no renewal since `renewed_at`. An election does not restart the timer of such a
-    /// lease, and its next renewal must be logged.
+    /// Whether the lease is known to have had no renewal since `renewed_at`. An election does not restart the
+    /// timer of such a lease, and its next renewal must be logged.
     is_idle: bool,
-    /// A log index at or after the last entry that granted or renewed the lease. It guards against outdated reports: another
-    /// member's report of when the lease was last renewed is used only if that member had applied this index.
+    /// A log index at or after the last entry that granted or renewed the lease. It guards against outdated
+    /// reports: another member's report of when the lease was last renewed is used only if that member had
+    /// applied this index.
     logged_until: u64,
     /// Whether this node, as the leader, found the lease expired and is revoking it. The flag means nothing
     /// once another node leads.
@@ -97,8 +100,8 @@ pub struct LeaseTime {
     pub left: Duration,
 }
 
-/// A report of the leases that have not been renewed in this term. A member that has restarted or installed a snapshot gets it
-/// from another member, to learn how much time these leases have left.
+/// A report of the leases that have not been renewed in this term. A member that has restarted or installed a
+/// snapshot gets it from another member, to learn how much time these leases have left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdleLeases {
     /// The log index that the reporting member had applied.
@@ -108,8 +111,8 @@ pub struct IdleLeases {
 }
 
 impl LeaseClock {
-    /// Updates the timers with the lease changes of an applied batch. It is called before the batch's replies are sent. `tables`
-    /// is the state after the batch.
+    /// Updates the timers with the lease changes of an applied batch. It is called before the batch's replies
+    /// are sent. `tables` is the state after the batch.
     pub(crate) fn follow(&self, changes: &[LeaseChange], tables: &Tables) -> Result<(), StateError> {
         if changes.is_empty() {
             return Ok(());
@@ -136,8 +139,9 @@ impl LeaseClock {
                 LeaseChange::Ended { id } => {
                     self.lock().remove(&id);
                 }
-                // Reload all leases from `tables`. The tables already include the batch's later lease changes, which this loop
-                // then applies a second time. That is harmless, and ends with the same leases.
+                // Reload all leases from `tables`. The tables already include the batch's later lease
+                // changes, which this loop then applies a second time. That is harmless, and ends with the
+                // same leases.
                 LeaseChange::Restored => self.replace(tables)?,
             }
         }
@@ -160,9 +164,9 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Restarts the timer of each lease that may have been renewed without a log entry, that is, each lease not marked
-    /// `is_idle`. It is called after this node was elected leader. It also clears `has_expired` on all leases, because another
-    /// leader may have renewed them since this node last led.
+    /// Restarts the timer of each lease that may have been renewed without a log entry, that is, each lease
+    /// not marked `is_idle`. It is called after this node was elected leader. It also clears `has_expired` on
+    /// all leases, because another leader may have renewed them since this node last led.
     pub fn restart_after_election(&self) {
         self.restart_unless_idle();
         self.lock().values_mut().for_each(|timer| timer.has_expired = false);
@@ -177,8 +181,8 @@ impl LeaseClock {
         self.lock().values_mut().filter(|timer| !timer.is_idle).for_each(|timer| timer.renewed_at = now);
     }
 
-    /// Returns the leases among `ids` that are still valid and have not been renewed in this term. Renewing such a lease must be
-    /// written to the Raft log before it is acknowledged.
+    /// Returns the leases among `ids` that are still valid and have not been renewed in this term. Renewing
+    /// such a lease must be written to the Raft log before it is acknowledged.
     pub fn idle_among(&self, ids: &[i64]) -> Vec<i64> {
         #[cfg(madsim)]
         if planted::has(Bug::RenewalNotLogged) {
@@ -191,14 +195,14 @@ impl LeaseClock {
             .collect()
     }
 
-    /// Whether this node still needs another member to report how long ago each lease was last renewed. That is the case after
-    /// the leases were loaded from the tables.
+    /// Whether this node still needs another member to report how long ago each lease was last renewed. That
+    /// is the case after the leases were loaded from the tables.
     pub fn lacks_idle_times(&self) -> bool {
         self.lacks_idle_times.load(Ordering::Relaxed)
     }
 
-    /// Reports the leases that have not been renewed in this term, each with the time since its last renewal. The report is
-    /// labelled with `applied_index`, which this member must already have applied.
+    /// Reports the leases that have not been renewed in this term, each with the time since its last renewal.
+    /// The report is labelled with `applied_index`, which this member must already have applied.
     pub fn idle(&self, applied_index: u64) -> IdleLeases {
         let leases = self.lock();
         let now = Instant::now();
@@ -208,8 +212,8 @@ impl LeaseClock {
         IdleLeases { applied_index, idle_ms: idle.map(|(id, timer)| (*id, since(timer))).collect() }
     }
 
-    /// Sets the lease timers from another member's report of how long ago each lease was last renewed. Leases that may have been
-    /// renewed since that report are skipped.
+    /// Sets the lease timers from another member's report of how long ago each lease was last renewed. Leases
+    /// that may have been renewed since that report are skipped.
     pub fn learn(&self, idle: &IdleLeases) {
         #[cfg(madsim)]
         if planted::has(Bug::IdleTimesNotLearned) {
@@ -227,25 +231,28 @@ impl LeaseClock {
         self.lacks_idle_times.store(false, Ordering::Relaxed);
     }
 
-    /// Renews a lease, by restarting its timer from the past instant `at`. Returns its time to live, or `None` if the lease is
-    /// marked as expired, was revoked, or does not exist.
+    /// Renews a lease, by restarting its timer from the past instant `at`. Returns its time to live, or
+    /// `None` if the lease is marked as expired, was revoked, or does not exist.
     pub fn renew(&self, id: i64, at: Instant) -> Option<Duration> {
         let mut leases = self.lock();
         let timer = leases.get_mut(&id).filter(|timer| timer.lives())?;
         timer.renewed_at = timer.renewed_at.max(at);
-        // Ensure that no other member's report of idle times overrides this renewal, which is newer than any such report.
+        // Ensure that no other member's report of idle times overrides this renewal, which is newer than any
+        // such report.
         timer.logged_until = u64::MAX;
         Some(timer.ttl)
     }
 
-    /// The remaining time of a lease, or `None` if the lease is marked as expired, was revoked, or does not exist.
+    /// The remaining time of a lease, or `None` if the lease is marked as expired, was revoked, or does not
+    /// exist.
     pub fn time_of(&self, id: i64) -> Option<LeaseTime> {
         let timer = self.lock().get(&id).copied().filter(LeaseTimer::lives)?;
         Some(LeaseTime { ttl: timer.ttl, left: timer.ttl.saturating_sub(timer.renewed_at.elapsed()) })
     }
 
-    /// Marks the leases whose time is up as expired, and returns all leases that need revoking, including those whose revocation
-    /// is unfinished. These can no longer be renewed, so no client gets a successful renewal for a lease that is about to end.
+    /// Marks the leases whose time is up as expired, and returns all leases that need revoking, including
+    /// those whose revocation is unfinished. These can no longer be renewed, so no client gets a successful
+    /// renewal for a lease that is about to end.
     pub fn expired(&self) -> Vec<i64> {
         let now = Instant::now();
         let mut leases = self.lock();
@@ -256,8 +263,8 @@ impl LeaseClock {
         expired.collect()
     }
 
-    /// Whether a lease that [`Self::expired`] returned still needs to be revoked. It is false if a new lease has taken the same
-    /// ID since.
+    /// Whether a lease that [`Self::expired`] returned still needs to be revoked. It is false if a new lease
+    /// has taken the same ID since.
     pub fn awaits_revocation(&self, id: i64) -> bool {
         self.lock().get(&id).is_some_and(|timer| !timer.lives())
     }
@@ -272,8 +279,8 @@ impl LeaseClock {
         self.lock().len()
     }
 
-    /// Returns the IDs of all leases that have not been revoked in the log, ordered by when they expire on this node's clock.
-    /// etcd lists leases in the same order.
+    /// Returns the IDs of all leases that have not been revoked in the log, ordered by when they expire on
+    /// this node's clock. etcd lists leases in the same order.
     pub fn ids(&self) -> Vec<i64> {
         let now = Instant::now();
         let left = |timer: &LeaseTimer| timer.ttl.saturating_sub(now.duration_since(timer.renewed_at));

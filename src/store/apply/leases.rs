@@ -20,8 +20,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{admissions, encoding, read};
 
-/// The shortest time to live of a lease, which equals etcd's. Shorter requests are raised to it. It is long enough for the
-/// cluster to replace a failed leader.
+/// The shortest time to live of a lease, which equals etcd's. Shorter requests are raised to it. It is long
+/// enough for the cluster to replace a failed leader.
 pub(super) const LEASE_TTL_MIN_S: i64 = 2;
 
 impl Applier<'_> {
@@ -41,14 +41,14 @@ impl Applier<'_> {
         Ok(LeaseGrantResponse { id, ttl, ..LeaseGrantResponse::default() })
     }
 
-    /// Records that the leases `ids` were renewed, so that the lease clock restarts their timers after this batch. It changes no
-    /// table.
+    /// Records that the leases `ids` were renewed, so that the lease clock restarts their timers after this
+    /// batch. It changes no table.
     pub(super) fn renew_leases(&mut self, ids: &[i64]) {
         self.leases.extend(ids.iter().map(|&id| LeaseChange::Renewed { id }));
     }
 
-    /// Tells the lease clock that a new term has begun, when the leader's first, blank entry is applied. It does nothing below
-    /// cluster version 3, in which leaders log no renewals.
+    /// Tells the lease clock that a new term has begun, when the leader's first, blank entry is applied. It
+    /// does nothing below cluster version 3, in which leaders log no renewals.
     pub(crate) fn begin_term(&mut self) -> Result<(), StateError> {
         if admissions::cluster_version(self.tables)? >= ClusterVersion::THIRD {
             self.leases.push(LeaseChange::TermBegan);
@@ -56,8 +56,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Revokes a lease and deletes its keys, up to one request's delete limit. If keys remain, the lease is marked as ending,
-    /// and the reply's `more` flag asks for another request.
+    /// Revokes a lease and deletes its keys, up to one request's delete limit. If keys remain, the lease is
+    /// marked as ending, and the reply's `more` flag asks for another request.
     pub(super) fn revoke_lease(&mut self, id: i64, request: &Request) -> Result<LeaseRevocation, Failure> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
         let mut context = WriteContext::new(self.head.revisions.current, request);
@@ -98,8 +98,8 @@ impl Applier<'_> {
         Ok(id)
     }
 
-    /// Updates `Table::LeaseKeys`, the index that lists each lease's keys, when `key` moves from the lease `from` to the lease
-    /// `to`. The ID 0 means no lease.
+    /// Updates `Table::LeaseKeys`, the index that lists each lease's keys, when `key` moves from the lease
+    /// `from` to the lease `to`. The ID 0 means no lease.
     pub(super) fn attach(&mut self, key: &[u8], from: u64, to: u64) {
         if from == to {
             return;

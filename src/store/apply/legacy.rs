@@ -1,4 +1,5 @@
-//! Decodes and applies the commands of release 0.1.0, which remain in the log after a [migration](crate::offline::migration).
+//! Decodes and applies the commands of release 0.1.0, which remain in the log after a
+//! [migration](crate::offline::migration).
 //!
 //! Every node and every build applies such a command by the rules of release 0.1.0.
 //!

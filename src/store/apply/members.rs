@@ -1,15 +1,15 @@
-//! Decides which nodes may join the cluster. It issues and redeems join tickets, records which data directory each member uses,
-//! and ensures that all members support the cluster's version.
+//! Decides which nodes may join the cluster. It issues and redeems join tickets, records which data directory
+//! each member uses, and ensures that all members support the cluster's version.
 //!
 //! # Invariants
 //!
-//! - Redeeming a ticket atomically consumes one of its uses and assigns one node ID. If the same node asks again with the same
-//!   ticket, it gets the same answer and consumes no further use.
+//! - Redeeming a ticket atomically consumes one of its uses and assigns one node ID. If the same node asks
+//!   again with the same ticket, it gets the same answer and consumes no further use.
 //! - A newly assigned ID has never been assigned before, and has never belonged to a member.
-//! - The state keeps at most `JOIN_TICKETS_MAX_COUNT` tickets, `PEERS_MAX_COUNT` nodes, and the public keys of
-//!   `FORMER_MEMBERS_MAX_COUNT` former members.
-//! - A pending removal (`Departure`) is recorded only for members. A node's machine (`Machine`) is recorded only for members and
-//!   former members.
+//! - The state keeps at most `JOIN_TICKETS_MAX_COUNT` tickets, `PEERS_MAX_COUNT` nodes, and the public keys
+//!   of `FORMER_MEMBERS_MAX_COUNT` former members.
+//! - A pending removal (`Departure`) is recorded only for members. A node's machine (`Machine`) is recorded
+//!   only for members and former members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,16 +29,18 @@ use crate::mvcc::machine::Machine;
 use crate::mvcc::table::Table;
 use crate::types::StoredMembership;
 
-/// The most join tickets that a cluster may have, including the expired ones that it still remembers. Each is a row in the state
-/// of every member.
+/// The most join tickets that a cluster may have, including the expired ones that it still remembers. Each is
+/// a row in the state of every member.
 pub(super) const JOIN_TICKETS_MAX_COUNT: usize = 1_024;
 
-/// How long the cluster remembers expired tickets, and nodes that redeemed a ticket but have not joined. During this time, an
-/// expired ticket is refused as expired rather than as unknown, and such a node can still join.
+/// How long the cluster remembers expired tickets, and nodes that redeemed a ticket but have not joined.
+/// During this time, an expired ticket is refused as expired rather than as unknown, and such a node can
+/// still join.
 pub(super) const JOIN_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The most removed members whose public keys the cluster remembers and refuses. Beyond this number, the member that was removed
-/// first is forgotten. A cluster that replaces a member every day reaches it after three years.
+/// The most removed members whose public keys the cluster remembers and refuses. Beyond this number, the
+/// member that was removed first is forgotten. A cluster that replaces a member every day reaches it after
+/// three years.
 pub const FORMER_MEMBERS_MAX_COUNT: usize = 1_024;
 
 /// The members of the cluster as of the entry that is being applied.
@@ -49,8 +51,8 @@ fn members_of(membership: &StoredMembership) -> Members {
 }
 
 impl Applier<'_> {
-    /// Applies a logged operation on join tickets, on the records about members, or on the cluster version. `now_ms` is from the
-    /// leader's clock.
+    /// Applies a logged operation on join tickets, on the records about members, or on the cluster version.
+    /// `now_ms` is from the leader's clock.
     pub(crate) fn admit(&mut self, admission: &Admission, now_ms: u64) -> Result<AdmissionReply, Failure> {
         match admission.op.as_ref().expect("a leader says what is to be decided") {
             Op::IssueTicket(issue) => self.issue(issue, now_ms)?,
@@ -80,9 +82,9 @@ impl Applier<'_> {
         Ok(AdmissionReply::default())
     }
 
-    /// Applies a change of the Raft membership, and updates the record that the state keeps about each admitted node. A removed
-    /// member's record is deleted, so that node can return only under a new ID. Its public key is kept, so that nodes which join
-    /// later also know that it was removed.
+    /// Applies a change of the Raft membership, and updates the record that the state keeps about each
+    /// admitted node. A removed member's record is deleted, so that node can return only under a new ID. Its
+    /// public key is kept, so that nodes which join later also know that it was removed.
     pub(crate) fn membership(&mut self, membership: &StoredMembership) -> Result<(), StateError> {
         let now = members_of(membership);
         for (node_id, admitted) in admissions::nodes(self.tables)? {
@@ -109,9 +111,10 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Updates the list of former members' public keys for the new membership `now`. Adds the members that were removed, and
-    /// forgets the oldest entries beyond `FORMER_MEMBERS_MAX_COUNT`. A key is also taken off the list once its node is a member
-    /// again. Redeeming a ticket is not enough for that, because the node may never join.
+    /// Updates the list of former members' public keys for the new membership `now`. Adds the members that
+    /// were removed, and forgets the oldest entries beyond `FORMER_MEMBERS_MAX_COUNT`. A key is also taken
+    /// off the list once its node is a member again. Redeeming a ticket is not enough for that, because the
+    /// node may never join.
     fn note_former_members(&mut self, now: &Members, removed_at: u64) -> Result<(), StateError> {
         let before = self.members()?.clone();
         let keys: BTreeSet<&PublicKey> = now.values().collect();
@@ -204,8 +207,8 @@ impl Applier<'_> {
         let node_id = listed.filter(is_free).or(highest.0.checked_add(1).map(NodeId));
         let node_id = node_id.ok_or_else(|| refused(JoinRefusal::NoIdLeft))?;
         if let Some((earlier, _)) = known {
-            // A node with this public key was admitted before, with another data directory or ticket, but never became a member.
-            // Remove that earlier record.
+            // A node with this public key was admitted before, with another data directory or ticket, but
+            // never became a member. Remove that earlier record.
             self.tables.remove(Table::Admissions, &admissions::node_key(*earlier));
         }
         self.put_row(&admissions::ticket_key(&hash), &IssuedTicket { uses_left, ..ticket });
@@ -225,10 +228,12 @@ impl Applier<'_> {
         Ok(node_id)
     }
 
-    /// Records a member's report of how often it has started, and of the cluster version that its build supports.
+    /// Records a member's report of how often it has started, and of the cluster version that its build
+    /// supports.
     ///
-    /// The report is ignored if its start count is not higher than the recorded one. It is also ignored if its `incarnation`
-    /// (the data directory's random ID) differs from the recorded one, because the node has then lost its data directory.
+    /// The report is ignored if its start count is not higher than the recorded one. It is also ignored if
+    /// its `incarnation` (the data directory's random ID) differs from the recorded one, because the node has
+    /// then lost its data directory.
     fn record_member(&mut self, member: &MemberRecord) -> Result<(), StateError> {
         let MemberRecord { incarnation, starts, .. } = *member;
         let (node_id, supports) = (NodeId(member.node_id), ClusterVersion(member.supports));
@@ -258,11 +263,11 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes and returns a leftover record that admitted the member with public key `key` under a different node ID, if there
-    /// is one. Does nothing below cluster version 4.
+    /// Removes and returns a leftover record that admitted the member with public key `key` under a different
+    /// node ID, if there is one. Does nothing below cluster version 4.
     ///
-    /// A delayed join request from an earlier process on the member's machine can leave such a record. That request replaces the
-    /// node's original record just before the node becomes a member.
+    /// A delayed join request from an earlier process on the member's machine can leave such a record. That
+    /// request replaces the node's original record just before the node becomes a member.
     fn take_pending(&mut self, key: &PublicKey) -> Result<Option<Admitted>, StateError> {
         if admissions::cluster_version(self.tables)? < ClusterVersion::FOURTH {
             return Ok(None);
@@ -274,8 +279,8 @@ impl Applier<'_> {
         }))
     }
 
-    /// Raises the cluster's version if all members support the new one. The leader has checked that already, but a member with
-    /// an older build may have joined since.
+    /// Raises the cluster's version if all members support the new one. The leader has checked that already,
+    /// but a member with an older build may have joined since.
     fn raise_version(&mut self, version: ClusterVersion) -> Result<(), StateError> {
         let nodes = admissions::nodes(self.tables)?;
         let supports = |(node_id, public_key): (&NodeId, &PublicKey)| {
@@ -299,8 +304,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes tickets that expired more than `JOIN_REMEMBERED_MS` ago. Also removes the admissions of nodes that redeemed a
-    /// ticket more than that long ago and never joined.
+    /// Removes tickets that expired more than `JOIN_REMEMBERED_MS` ago. Also removes the admissions of nodes
+    /// that redeemed a ticket more than that long ago and never joined.
     fn forget_expired(&mut self, now_ms: u64) -> Result<(), StateError> {
         let before_ms = now_ms.saturating_sub(JOIN_REMEMBERED_MS);
         for (key, ticket) in admissions::tickets(self.tables)? {

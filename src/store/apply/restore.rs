@@ -1,33 +1,35 @@
-//! Restores a backup. The restore arrives as a sequence of logged requests (steps). Chunks of keys are first written to separate
-//! staging tables, and a commit step then swaps those tables in atomically.
+//! Restores a backup. The restore arrives as a sequence of logged requests (steps). Chunks of keys are first
+//! written to separate staging tables, and a commit step then swaps those tables in atomically.
 //!
 //! Guarantees for clients that used this store, or the backup's cluster, before the restore:
 //!
-//! - All restored keys are modified at one revision, the restore's revision. `Begin` sets it to `RESTORE_REVISION_GAP` above the
-//!   store's revision or the backup's, whichever is higher. No client has seen that revision, so a comparison with a
-//!   `mod_revision` that was read earlier fails.
-//! - The history before the restore's revision is gone, as after a compaction. A client that reads or watches from an older
-//!   revision gets a `Compacted` error, and reads again.
-//! - The leases of the restored keys return with their full time to live, so a key whose holder has died still expires. All
-//!   other leases end.
-//! - This store's sessions, which detect retried writes, stay, so that a retry gets its original reply. An unknown session may
-//!   be retrying a write that the backup already contains. So it is refused as expired if its `since`, a revision that its
-//!   client had seen, is below the restore's revision.
+//! - All restored keys are modified at one revision, the restore's revision. `Begin` sets it to
+//!   `RESTORE_REVISION_GAP` above the store's revision or the backup's, whichever is higher. No client has
+//!   seen that revision, so a comparison with a `mod_revision` that was read earlier fails.
+//! - The history before the restore's revision is gone, as after a compaction. A client that reads or watches
+//!   from an older revision gets a `Compacted` error, and reads again.
+//! - The leases of the restored keys return with their full time to live, so a key whose holder has died
+//!   still expires. All other leases end.
+//! - This store's sessions, which detect retried writes, stay, so that a retry gets its original reply. An
+//!   unknown session may be retrying a write that the backup already contains. So it is refused as expired if
+//!   its `since`, a revision that its client had seen, is below the restore's revision.
 //!
-//! From cluster version 3 on, a restore may have a [`catalog`], which adds users and roles, clients, and leases without keys. A
-//! catalog can also ask to keep the revision numbers of the backup's store ([`import`]). That is the only case in which the
-//! first two guarantees differ.
+//! From cluster version 3 on, a restore may have a [`catalog`], which adds users and roles, clients, and
+//! leases without keys. A catalog can also ask to keep the revision numbers of the backup's store
+//! ([`import`]). That is the only case in which the first two guarantees differ.
 //!
 //! Until the commit, reads and writes continue as if there were no restore. The commit discards those writes.
 //!
 //! # Invariants
 //!
 //! - No restore brings the revision, or a key's version, close to overflowing its 64 bits.
-//! - A step has no more rows than one request holds. The commit takes the same time however many keys are staged.
-//! - The steps that follow `Begin` are safe to repeat or delay. A chunk is staged only once, and a restore is committed only
-//!   once. If a new restore supersedes an unfinished one, the remaining steps of the unfinished one have no effect.
-//! - A delayed `Begin` supersedes a newer restore too, whose next step then fails. So neither a member nor `aspen-client` sends
-//!   a `Begin` again if its outcome is unknown.
+//! - A step has no more rows than one request holds. The commit takes the same time however many keys are
+//!   staged.
+//! - The steps that follow `Begin` are safe to repeat or delay. A chunk is staged only once, and a restore is
+//!   committed only once. If a new restore supersedes an unfinished one, the remaining steps of the
+//!   unfinished one have no effect.
+//! - A delayed `Begin` supersedes a newer restore too, whose next step then fails. So neither a member nor
+//!   `aspen-client` sends a `Begin` again if its outcome is unknown.
 
 mod catalog;
 mod import;
@@ -55,9 +57,9 @@ use crate::mvcc::sessions::Answer;
 use crate::mvcc::table::Table;
 use crate::mvcc::value::encode_change_row;
 
-/// The highest revision that a restore may give the store. Writes never reach it in the life of a cluster, so a backup beyond it
-/// is corrupt or forged. It is half of [`limits::BACKUP_REVISION_MAX`], which leaves the other half for writes after the
-/// restore.
+/// The highest revision that a restore may give the store. Writes never reach it in the life of a cluster, so
+/// a backup beyond it is corrupt or forged. It is half of [`limits::BACKUP_REVISION_MAX`], which leaves the
+/// other half for writes after the restore.
 pub(super) const RESTORE_REVISION_MAX: u64 = 1 << 61;
 
 const _: () = assert!(RESTORE_REVISION_GAP < RESTORE_REVISION_MAX);
@@ -124,8 +126,8 @@ impl Applier<'_> {
         if number > expected {
             return Ok(Err(KvError::RestoreOutOfOrder { given: number, expected }));
         }
-        // The rows may be compressed in the log. Decompress them first, because the checksum and the size limits apply to the
-        // uncompressed rows.
+        // The rows may be compressed in the log. Decompress them first, because the checksum and the size
+        // limits apply to the uncompressed rows.
         let original_bytes = self.original_bytes;
         let packed = (original_bytes != 0).then_some(rows);
         let malformed = |error| DecodeRequestError::of_value(original_bytes, &error);
@@ -138,8 +140,9 @@ impl Applier<'_> {
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
-        // Rows in the layout of release 0.1.0 are converted to the current layout here. They cannot be converted before they are
-        // logged, because the restore's commit step carries the checksums of the chunks as the client sent them.
+        // Rows in the layout of release 0.1.0 are converted to the current layout here. They cannot be
+        // converted before they are logged, because the restore's commit step carries the checksums of the
+        // chunks as the client sent them.
         let is_old = packed.is_none() && limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
         let converted = is_old.then(|| legacy_backup::convert(rows)).flatten();
         let rows = converted.as_deref().unwrap_or(&rows[..]);
@@ -176,8 +179,9 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Writes a key of a backup to the staging tables, which replace the live tables when the restore commits. The rows'
-    /// checksums are computed as for the live tables, because the commit does not rewrite the rows.
+    /// Writes a key of a backup to the staging tables, which replace the live tables when the restore
+    /// commits. The rows' checksums are computed as for the live tables, because the commit does not rewrite
+    /// the rows.
     pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: ChangeId) {
         let BackupRow { create_revision, version, lease, .. } = *row;
         let live = KeyMeta { create_revision, changed: change, version, lease };
@@ -193,7 +197,8 @@ impl Applier<'_> {
         );
     }
 
-    /// Writes a key's lease, and its attachment to that lease, to the restore's staging tables. Returns whether the lease was new.
+    /// Writes a key's lease, and its attachment to that lease, to the restore's staging tables. Returns
+    /// whether the lease was new.
     fn stage_lease_of(&mut self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.lease == 0 {
             return Ok(false);
@@ -260,8 +265,8 @@ impl Applier<'_> {
         self.head.leases = restoring.staged_leases;
         let continues = catalog.as_ref().is_some_and(|catalog| import::may_continue(&restoring, catalog));
         let revision = if continues { restoring.backup_revision } else { restoring.revision };
-        // Each restored key has only one version, so there are no old versions to delete. Mark the history as purged through
-        // this revision.
+        // Each restored key has only one version, so there are no old versions to delete. Mark the history as
+        // purged through this revision.
         head::store_purged(self.tables, ChangeId { revision, sub: u32::MAX });
         head::store_restoring(self.tables, None);
         self.restart_history_at(revision, id);
@@ -281,8 +286,9 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Sets the store's revision to `revision`, and marks all earlier revisions as compacted. Also records the restore `id` as
-    /// committed. From then on, a write is refused as expired if its session is unknown and its `since` is below `revision`.
+    /// Sets the store's revision to `revision`, and marks all earlier revisions as compacted. Also records
+    /// the restore `id` as committed. From then on, a write is refused as expired if its session is unknown
+    /// and its `since` is below `revision`.
     fn restart_history_at(&mut self, revision: Revision, id: RestoreId) {
         self.head.revisions.current = revision;
         self.head.revisions.compacted = revision;
@@ -342,8 +348,8 @@ impl Applier<'_> {
     }
 }
 
-/// The revision at which restored keys appear. It is `revision` plus `RESTORE_REVISION_GAP`, and so higher than any revision
-/// that clients can have seen.
+/// The revision at which restored keys appear. It is `revision` plus `RESTORE_REVISION_GAP`, and so higher
+/// than any revision that clients can have seen.
 fn beyond(revision: Revision) -> Result<Revision, KvError> {
     let max = RESTORE_REVISION_MAX;
     let beyond = revision.0.checked_add(RESTORE_REVISION_GAP).filter(|beyond| *beyond <= max);
@@ -358,8 +364,8 @@ fn bad(reason: String) -> KvError {
     KvError::BadRestore { reason }
 }
 
-/// Adds one chunk to the running totals (keys, chunks and checksum) of a restore in progress. They are computed like the totals
-/// at the end of a backup file.
+/// Adds one chunk to the running totals (keys, chunks and checksum) of a restore in progress. They are
+/// computed like the totals at the end of a backup file.
 pub(crate) fn with_chunk(staged: BackupTotals, keys: u64, chunk_checksum: u32) -> BackupTotals {
     let BackupTotals { keys: rows, chunks, checksum } = staged;
     let mut totals = Totals { rows: rows + keys, chunks, checksum };

@@ -1,22 +1,28 @@
-//! Sessions, which ensure that a retried write is applied only once and gets its original reply. A client tags each write with a
-//! session ID and a sequence number, and the store keeps each session's last number and reply.
+//! Sessions, which ensure that a retried write is applied only once and gets its original reply. A client
+//! tags each write with a session ID and a sequence number, and the store keeps each session's last number
+//! and reply.
 //!
-//! The number of sessions is limited, so the least recently used one is forgotten. The store then no longer knows which of that
-//! session's writes it has applied. These rules ensure that it still never applies one twice:
+//! The number of sessions is limited, so the least recently used one is forgotten. The store then no longer
+//! knows which of that session's writes it has applied. These rules ensure that it still never applies one
+//! twice:
 //!
-//! - Each write carries `since`, a revision that its client had seen before it first sent the write. So the store's revision was
-//!   at least `since` when the write was applied. The session records the store's revision from just *before* its last write.
-//!   That recorded revision is therefore at least the `since` of all its writes.
-//! - A write of an unknown session is refused if its `since` is below a floor, `forgotten`. When a session is forgotten, the
-//!   floor rises above the revision that the session recorded. So all retries of that session's writes are refused from then on.
-//! - The floor must not exceed the store's revision, or a client that reads the current revision could not begin a session. The
-//!   floor would exceed it by one if the store is still at the revision that the forgotten session recorded. In that case, the
-//!   store's revision is raised to the floor, without any change of keys.
+//! - Each write carries `since`, a revision that its client had seen before it first sent the write. So the
+//!   store's revision was at least `since` when the write was applied. The session records the store's
+//!   revision from just *before* its last write. That recorded revision is therefore at least the `since` of
+//!   all its writes.
+//! - A write of an unknown session is refused if its `since` is below a floor, `forgotten`. When a session is
+//!   forgotten, the floor rises above the revision that the session recorded. So all retries of that
+//!   session's writes are refused from then on.
+//! - The floor must not exceed the store's revision, or a client that reads the current revision could not
+//!   begin a session. The floor would exceed it by one if the store is still at the revision that the
+//!   forgotten session recorded. In that case, the store's revision is raised to the floor, without any
+//!   change of keys.
 //!
 //! # Invariants
 //!
-//! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed [`limits::SESSION_REPLIES_MAX_BYTES`] by at
-//! most one reply. Each session has one row in `Table::SessionOrder`.
+//! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed
+//! [`limits::SESSION_REPLIES_MAX_BYTES`] by at most one reply. Each session has one row in
+//! `Table::SessionOrder`.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -33,10 +39,11 @@ use crate::mvcc::table::Table;
 pub(crate) enum Seen {
     /// The session is not known.
     Never,
-    /// The session is known, and this write is newer than the session's last write. The fields are the session's row and the
-    /// length of its stored reply.
+    /// The session is known, and this write is newer than the session's last write. The fields are the
+    /// session's row and the length of its stored reply.
     Before(SessionRow, usize),
-    /// The write must not be applied. This holds the stored reply if the write is a retry, or else the error that refuses it.
+    /// The write must not be applied. This holds the stored reply if the write is a retry, or else the error
+    /// that refuses it.
     Answered(Answer),
 }
 
@@ -81,16 +88,17 @@ impl Applier<'_> {
         })
     }
 
-    /// Checks that a write whose session is unknown may begin a new session. It is refused if it could be a retry from a session
-    /// that the store has forgotten.
+    /// Checks that a write whose session is unknown may begin a new session. It is refused if it could be a
+    /// retry from a session that the store has forgotten.
     pub(crate) fn admit_session(&self, session: &Session) -> Result<(), KvError> {
         let since = Revision::from(session.since);
         let (current, forgotten) = (self.head.revisions.current, self.head.sessions.forgotten);
         if since < forgotten {
             return Err(KvError::SessionExpired { forgotten });
         }
-        // `since` must be a revision that the client has seen, so it cannot be above the current one. If it were accepted, a
-        // retry could still pass the check above after its session was forgotten, and be applied twice.
+        // `since` must be a revision that the client has seen, so it cannot be above the current one. If it
+        // were accepted, a retry could still pass the check above after its session was forgotten, and be
+        // applied twice.
         if since > current {
             return Err(KvError::FutureRevision { requested: since, current });
         }
@@ -112,9 +120,9 @@ impl Applier<'_> {
         let from_first = (Bound::Included(&first[..]), Bound::Unbounded);
         let oldest = self.tables.rows(Table::SessionOrder, from_first)?.next();
         let (stamp, id) = oldest.expect("sessions that are counted are in the order of use")?;
-        // Verify the `Table::SessionOrder` row, which has no checksum. Its key is the session's stamp (its position in the order
-        // of last use), and must match the stamp in the session's own row. Otherwise a corrupt row could make this replica
-        // forget a different session than the other replicas.
+        // Verify the `Table::SessionOrder` row, which has no checksum. Its key is the session's stamp (its
+        // position in the order of last use), and must match the stamp in the session's own row. Otherwise a
+        // corrupt row could make this replica forget a different session than the other replicas.
         let Some(sealed) = self.tables.get(Table::Sessions, &id)? else {
             return Err(out_of_order(&stamp));
         };
@@ -133,8 +141,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes a session from the table that orders sessions by last use, and from the totals of sessions and reply bytes. The
-    /// caller then removes or replaces the session's own row.
+    /// Removes a session from the table that orders sessions by last use, and from the totals of sessions and
+    /// reply bytes. The caller then removes or replaces the session's own row.
     pub(crate) fn unlist_session(
         &mut self,
         id: &[u8],

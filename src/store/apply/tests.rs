@@ -179,8 +179,8 @@ fn write_that_is_refused_changes_nothing() {
     }
 }
 
-/// Members of two versions of the program apply the same log. A new value here needs a new cluster version, and the old
-/// one holds until the cluster has it.
+/// Members of two versions of the program apply the same log. A new value here needs a new cluster version,
+/// and the old one holds until the cluster has it.
 #[test]
 fn bounds_that_decide_what_a_write_does_are_those_of_cluster_version_1() {
     let budget = Budget::FIRST_VERSION;

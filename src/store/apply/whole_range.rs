@@ -1,8 +1,9 @@
-//! Reads a range of keys as a part of a write, such as a transaction. The whole result goes into the write's reply.
+//! Reads a range of keys as a part of a write, such as a transaction. The whole result goes into the write's
+//! reply.
 //!
-//! A write is refused if its reads exceed its [`Budget`], which limits how much the write may scan and return. This module must
-//! always charge the same costs to the budget in the same order. Any change would alter the outcome of writes that are already
-//! logged.
+//! A write is refused if its reads exceed its [`Budget`], which limits how much the write may scan and
+//! return. This module must always charge the same costs to the budget in the same order. Any change would
+//! alter the outcome of writes that are already logged.
 
 use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, SortTarget, limits};
 use bytes::Bytes;
@@ -15,9 +16,9 @@ use crate::mvcc::listing::{Order, Pause, Scan, Source, is_within};
 use crate::mvcc::read::{cost, key_value, value};
 use crate::mvcc::tables::Tables;
 
-/// Reads the keys that a range request inside a write asks for. If they exceed the write's `budget`, the write is refused. But
-/// if `budget.cuts_ranges` is set and the request needs no sorting, a result that is too large to return is cut to its first
-/// keys instead.
+/// Reads the keys that a range request inside a write asks for. If they exceed the write's `budget`, the
+/// write is refused. But if `budget.cuts_ranges` is set and the request needs no sorting, a result that is
+/// too large to return is cut to its first keys instead.
 pub(super) fn read(
     source: &Source<'_>,
     request: &RangeRequest,
@@ -55,20 +56,22 @@ pub(super) fn read(
         && matches!(refusal, Some(KvError::ReturnsTooMuch { .. }));
     let response = whole.finish()?;
     if is_cut {
-        // The response holds only the keys that fit into the budget. The remaining keys are not counted, just as in one page of
-        // a paginated read.
+        // The response holds only the keys that fit into the budget. The remaining keys are not counted, just
+        // as in one page of a paginated read.
         return Ok(RangeResponse { more: true, count: 0, ..response });
     }
     refusal.map_or(Ok(response), |refusal| Err(refusal.into()))
 }
 
-/// Builds the response to a range read inside a write, one key at a time, and charges the keys to the write's budget.
+/// Builds the response to a range read inside a write, one key at a time, and charges the keys to the write's
+/// budget.
 struct Whole<'r> {
     tables: &'r Tables,
     request: &'r RangeRequest,
     order: Option<Order>,
     response: RangeResponse,
-    /// The candidate keys for a sorted response, in no particular order yet. It stays empty if the request asks for no sorting.
+    /// The candidate keys for a sorted response, in no particular order yet. It stays empty if the request
+    /// asks for no sorting.
     unsorted: Vec<(KeyValue, KeyMeta)>,
     unsorted_bytes: usize,
     keys_max_count: usize,
@@ -76,8 +79,8 @@ struct Whole<'r> {
 }
 
 impl Whole<'_> {
-    /// Counts a scanned key, and keeps it for the response if it passes the request's filters and limit. `Ok(Err(_))` means that
-    /// the write has scanned or returned more than its `Budget` allows.
+    /// Counts a scanned key, and keeps it for the response if it passes the request's filters and limit.
+    /// `Ok(Err(_))` means that the write has scanned or returned more than its `Budget` allows.
     fn add(&mut self, key: &[u8], live: KeyMeta) -> Result<Result<(), KvError>, StateError> {
         if let Err(refusal) = self.budget.scan(key.len()) {
             return Ok(Err(refusal));
@@ -103,12 +106,14 @@ impl Whole<'_> {
         Ok(self.budget.count_returned(cost(&kv)).map(|()| self.response.kvs.push(kv)))
     }
 
-    /// Keeps a key for a sorted response. Whether it is within the request's limit is decided later, by sorting.
+    /// Keeps a key for a sorted response. Whether it is within the request's limit is decided later, by
+    /// sorting.
     fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Prune the candidates in bulk, which keeps the cost proportional to that of the scan. Pruning is due when their number
-        // reaches twice the request's limit, or when their size exceeds twice the bytes that the write may still return.
+        // Prune the candidates in bulk, which keeps the cost proportional to that of the scan. Pruning is due
+        // when their number reaches twice the request's limit, or when their size exceeds twice the bytes
+        // that the write may still return.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);

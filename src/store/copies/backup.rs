@@ -1,10 +1,10 @@
 //! Backups: the keys, leases, users, roles and clients of one revision, in a file that outlives the cluster.
 //!
-//! A Raft snapshot holds all that a member needs, and its format follows the database's tables. A backup holds only the users'
-//! data: no history, sessions or membership.
+//! A Raft snapshot holds all that a member needs, and its format follows the database's tables. A backup
+//! holds only the users' data: no history, sessions or membership.
 //!
-//! A backup is written to a temporary file and sent from there, so that a slow receiver does not keep an old read view of the
-//! database open. A backup is always read in chunks.
+//! A backup is written to a temporary file and sent from there, so that a slow receiver does not keep an old
+//! read view of the database open. A backup is always read in chunks.
 
 mod catalog;
 pub(crate) mod changes;

@@ -1,8 +1,9 @@
-//! Reads and writes etcd's snapshot files, as `etcdctl snapshot save` stores them: a bbolt database, followed by its SHA-256.
+//! Reads and writes etcd's snapshot files, as `etcdctl snapshot save` stores them: a bbolt database, followed
+//! by its SHA-256.
 //!
-//! `bolt` reads and writes the database's pages, and `buckets` describes what etcd keeps in them. `writer` exports Aspen's state
-//! as such a database. `reader` converts an etcd snapshot into an Aspen [backup](super::backup), so that both are restored by
-//! the same code.
+//! `bolt` reads and writes the database's pages, and `buckets` describes what etcd keeps in them. `writer`
+//! exports Aspen's state as such a database. `reader` converts an etcd snapshot into an Aspen
+//! [backup](super::backup), so that both are restored by the same code.
 //!
 //! # Invariants
 //! - Memory does not grow with the number or the size of the keys, in either direction.

@@ -1,8 +1,9 @@
-//! Snapshots, which are files that hold a complete copy of the state. They are built locally or received from a peer.
+//! Snapshots, which are files that hold a complete copy of the state. They are built locally or received from
+//! a peer.
 //!
-//! A sender streams a snapshot from its file, and may start before the file is completely written. A received snapshot stays in
-//! a temporary file until it is fully verified and the state machine has accepted it. If a transfer is interrupted, that file is
-//! kept, and the next transfer of the same snapshot resumes it.
+//! A sender streams a snapshot from its file, and may start before the file is completely written. A received
+//! snapshot stays in a temporary file until it is fully verified and the state machine has accepted it. If a
+//! transfer is interrupted, that file is kept, and the next transfer of the same snapshot resumes it.
 //!
 //! # Invariants
 //!
@@ -34,19 +35,20 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// The check for enough disk space needs the size of a snapshot or backup. If the state's database file has at most this many
-/// bytes, that size is measured exactly by reading all rows. Otherwise the database file's size serves as the estimate, because
-/// measuring is slow. Measuring a snapshot keeps log entries from being applied for a second or two.
+/// The check for enough disk space needs the size of a snapshot or backup. If the state's database file has
+/// at most this many bytes, that size is measured exactly by reading all rows. Otherwise the database file's
+/// size serves as the estimate, because measuring is slow. Measuring a snapshot keeps log entries from being
+/// applied for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// An incoming snapshot is written back to the disk each time this many bytes have arrived. Writing back much more at once would
-/// delay the log syncs of any member on the same disk.
+/// An incoming snapshot is written back to the disk each time this many bytes have arrived. Writing back much
+/// more at once would delay the log syncs of any member on the same disk.
 const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A handle to a snapshot's file, which stays readable after it is unlinked. Clones share the file.
 ///
-/// The handle may have no file, because Raft's snapshot can be just a checkpoint: the state database as last synced to disk.
-/// Reads then fail.
+/// The handle may have no file, because Raft's snapshot can be just a checkpoint: the state database as last
+/// synced to disk. Reads then fail.
 #[derive(Clone, Debug)]
 pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
@@ -111,8 +113,8 @@ impl SnapshotData {
         self.len() == 0
     }
 
-    /// Streams the snapshot's bytes in order, waiting for more while the file is still being written. Each chunk is read on
-    /// demand, on a blocking thread.
+    /// Streams the snapshot's bytes in order, waiting for more while the file is still being written. Each
+    /// chunk is read on demand, on a blocking thread.
     pub fn chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         self.chunks_from(0)
     }
@@ -198,8 +200,8 @@ impl SnapshotBytes {
         self.offset
     }
 
-    /// Whether the next block is a chunk (not the trailer) that ends within the first `bytes` of the file. This trusts the
-    /// chunk's length field, which is verified only when the chunk is read.
+    /// Whether the next block is a chunk (not the trailer) that ends within the first `bytes` of the file.
+    /// This trusts the chunk's length field, which is verified only when the chunk is read.
     pub(crate) fn has_chunk_within(&self, bytes: u64) -> io::Result<bool> {
         let Some(left) = bytes.checked_sub(self.offset + BLOCK_HEAD_BYTES as u64) else { return Ok(false) };
         let mut length = [0; size_of::<u32>()];
@@ -237,11 +239,13 @@ impl SnapshotInbox {
         Ok(IncomingSnapshot { file, len: 0, step_began_at: 0 })
     }
 
-    /// Begins to receive a snapshot. If an earlier transfer of the same snapshot was interrupted, this one continues after the
-    /// intact chunks that were already received. Partial files of other snapshots are removed.
+    /// Begins to receive a snapshot. If an earlier transfer of the same snapshot was interrupted, this one
+    /// continues after the intact chunks that were already received. Partial files of other snapshots are
+    /// removed.
     ///
-    /// The call first waits until the previous transfer has ended and its snapshot is installed, so the caller must apply a
-    /// timeout. If the sender is still writing the snapshot, `checksum` is `None` and `len` is an upper limit.
+    /// The call first waits until the previous transfer has ended and its snapshot is installed, so the
+    /// caller must apply a timeout. If the sender is still writing the snapshot, `checksum` is `None` and
+    /// `len` is an upper limit.
     ///
     /// # Errors
     ///
@@ -277,8 +281,8 @@ pub enum Resumed {
     Complete(SnapshotData),
 }
 
-/// A snapshot that is being received. If this is dropped before the transfer ends, the file is deleted, unless a later transfer
-/// can resume it.
+/// A snapshot that is being received. If this is dropped before the transfer ends, the file is deleted,
+/// unless a later transfer can resume it.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     file: TemporaryFile,
@@ -293,8 +297,8 @@ impl IncomingSnapshot {
         self.len
     }
 
-    /// Whether the last chunk started a writeback to the disk, which happens after every `RECEIVE_STEP_BYTES`. It is also true
-    /// before the first chunk.
+    /// Whether the last chunk started a writeback to the disk, which happens after every
+    /// `RECEIVE_STEP_BYTES`. It is also true before the first chunk.
     pub fn has_ended_step(&self) -> bool {
         self.step_began_at == self.len
     }
@@ -323,8 +327,8 @@ impl IncomingSnapshot {
         let (disk, path) = (self.file.disk.clone(), self.file.path.clone());
         let write = move || {
             file.write_all_at(offset, &chunk)?;
-            // If the writeback fails, delete the file here instead of leaving that to the caller. The caller may have been
-            // cancelled and never see the error, and the kernel reports a lost write only once.
+            // If the writeback fails, delete the file here instead of leaving that to the caller. The caller
+            // may have been cancelled and never see the error, and the kernel reports a lost write only once.
             if ends_step { file.write_behind().inspect_err(|_| drop(disk.remove(&path))) } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;
@@ -337,8 +341,8 @@ impl IncomingSnapshot {
     ///
     /// # Errors
     ///
-    /// If the sync fails, or the file is longer than the received snapshot because an earlier transfer left extra bytes. The
-    /// file is then deleted.
+    /// If the sync fails, or the file is longer than the received snapshot because an earlier transfer left
+    /// extra bytes. The file is then deleted.
     pub async fn finish(self) -> io::Result<SnapshotData> {
         let Self { file, len, .. } = self;
         let data = runtime::blocking(move || file.finish()).await??;

@@ -19,13 +19,13 @@ use tracing::error;
 use super::format::record::DecodeProblem;
 use crate::suggest;
 
-/// Advice that is appended to the error if a node cannot start because its log, state or metadata is corrupt or missing. It
-/// warns against restoring a copy of the data directory. A restored member would forget the votes and entries that it has
-/// acknowledged since the copy was made.
+/// Advice that is appended to the error if a node cannot start because its log, state or metadata is corrupt
+/// or missing. It warns against restoring a copy of the data directory. A restored member would forget the
+/// votes and entries that it has acknowledged since the copy was made.
 const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
-/// Returns advice for the operator when a node cannot start from the data directory `dir`. The advice includes the repair
-/// command for `dir`.
+/// Returns advice for the operator when a node cannot start from the data directory `dir`. The advice
+/// includes the repair command for `dir`.
 pub fn what_to_do(dir: &Path) -> String {
     WHAT_TO_DO.replacen("DIR", &suggest::quoted_absolute(dir), 1)
 }
@@ -87,13 +87,14 @@ impl StorageFault {
         Self { file: file.to_owned(), place, problem: problem.to_string(), kind: Kind::Damaged }
     }
 
-    /// An I/O failure at a location in a file: the operating system cannot read or write it, for example because the disk is full.
+    /// An I/O failure at a location in a file: the operating system cannot read or write it, for example
+    /// because the disk is full.
     pub(crate) fn failure(file: &Path, place: FaultLocation, problem: impl fmt::Display) -> Self {
         Self { kind: Kind::Failed, ..Self::new(file, place, problem) }
     }
 
-    /// Creates a fault from an I/O error. `InvalidData` and `UnexpectedEof` (a truncated file) count as corruption, and all
-    /// other errors as I/O failures.
+    /// Creates a fault from an I/O error. `InvalidData` and `UnexpectedEof` (a truncated file) count as
+    /// corruption, and all other errors as I/O failures.
     pub(crate) fn of_io(file: &Path, place: FaultLocation, error: &io::Error) -> Self {
         match is_io_failure_kind(error.kind()) {
             true => Self::failure(file, place, error),
@@ -109,14 +110,15 @@ impl StorageFault {
         }
     }
 
-    /// Creates a fault for a record that could not be decoded. Depending on `problem`, the record counts as corrupt or as
-    /// written by a newer Aspen.
+    /// Creates a fault for a record that could not be decoded. Depending on `problem`, the record counts as
+    /// corrupt or as written by a newer Aspen.
     pub(crate) fn of_record(file: &Path, place: FaultLocation, problem: &DecodeProblem) -> Self {
         let kind = if problem.is_corruption() { Kind::Damaged } else { Kind::Newer };
         Self { kind, ..Self::new(file, place, problem) }
     }
 
-    /// Whether the data is corrupt. If not, the fault is a failing or full disk, or data that a newer Aspen wrote.
+    /// Whether the data is corrupt. If not, the fault is a failing or full disk, or data that a newer Aspen
+    /// wrote.
     pub fn is_corruption(&self) -> bool {
         self.kind == Kind::Damaged
     }
@@ -129,8 +131,8 @@ impl FaultLocation {
     }
 }
 
-/// Runs `look`, which reads a database, and converts any panic into a corruption error for `file`. redb's assertions can fail on
-/// a page that was already corrupt when it was first read.
+/// Runs `look`, which reads a database, and converts any panic into a corruption error for `file`. redb's
+/// assertions can fail on a page that was already corrupt when it was first read.
 pub(crate) fn panic_as_corruption<T>(
     file: &Path,
     look: impl FnOnce() -> Result<T, StorageFault>,
@@ -139,8 +141,8 @@ pub(crate) fn panic_as_corruption<T>(
         .unwrap_or_else(|panic| Err(StorageFault::new(file, FaultLocation::File, panic_message(&*panic))))
 }
 
-/// An alarm that storage code raises when it finds corruption or a disk failure, so that the node stops. It keeps the first
-/// fault that is reported. Clones share the alarm.
+/// An alarm that storage code raises when it finds corruption or a disk failure, so that the node stops. It
+/// keeps the first fault that is reported. Clones share the alarm.
 #[derive(Clone, Debug, Default)]
 pub struct CorruptionAlarm(Arc<Alarm>);
 
@@ -151,8 +153,8 @@ struct Alarm {
 }
 
 impl CorruptionAlarm {
-    /// Reports corruption or a disk failure. Each report is logged, and corruption is also counted in a metric. Only the first
-    /// report is kept.
+    /// Reports corruption or a disk failure. Each report is logged, and corruption is also counted in a
+    /// metric. Only the first report is kept.
     pub fn raise(&self, damage: StorageFault) {
         if damage.is_corruption() {
             metrics::counter!("aspen_storage_damage_total").increment(1);

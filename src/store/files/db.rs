@@ -1,8 +1,8 @@
 //! Opens and creates redb database files, and refuses incomplete ones.
 //!
-//! A new file is created under a temporary name and renamed once it is complete. So if anything is missing from the file later,
-//! the file is corrupt. Missing data must never be silently recreated as empty, because the node would forget what it has
-//! acknowledged.
+//! A new file is created under a temporary name and renamed once it is complete. So if anything is missing
+//! from the file later, the file is corrupt. Missing data must never be silently recreated as empty, because
+//! the node would forget what it has acknowledged.
 
 pub(crate) mod checksummed_file;
 mod header;
@@ -59,12 +59,13 @@ impl OpenDatabaseError {
     }
 }
 
-/// Opens the database at `path`. If there is none, it first creates one and calls `init` to write the initial content.
+/// Opens the database at `path`. If there is none, it first creates one and calls `init` to write the initial
+/// content.
 ///
 /// # Errors
 ///
-/// If the file cannot be created or opened, is locked by another process, is corrupt, has an unknown format, or is not an Aspen
-/// database.
+/// If the file cannot be created or opened, is locked by another process, is corrupt, has an unknown format,
+/// or is not an Aspen database.
 pub fn open_or_create(
     disk: &dyn Disk,
     path: &Path,
@@ -81,11 +82,12 @@ pub(crate) fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<D
     guarded(path, || Ok(builder(path, cache_bytes).create_with_backend(file)?))
 }
 
-/// Opens the existing database at `path`. Its blocks are verified on every read, and corruption raises `alarm`.
+/// Opens the existing database at `path`. Its blocks are verified on every read, and corruption raises
+/// `alarm`.
 ///
-/// A file of at most `whole_check_max_bytes` is also verified completely now. In a larger file, each page is verified when it is
-/// first read instead. If the file's header does not allow that, for example because the file needs recovery, it is verified
-/// completely too.
+/// A file of at most `whole_check_max_bytes` is also verified completely now. In a larger file, each page is
+/// verified when it is first read instead. If the file's header does not allow that, for example because the
+/// file needs recovery, it is verified completely too.
 pub(crate) fn open_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -106,8 +108,8 @@ pub(crate) fn open_checked(
     on_checked(file, path, cache_bytes, check)
 }
 
-/// Creates an empty database at the temporary `path`, which must not exist. Its blocks are verified on every read. The caller
-/// later renames the file to `final_path`, so corruption reports already use that name.
+/// Creates an empty database at the temporary `path`, which must not exist. Its blocks are verified on every
+/// read. The caller later renames the file to `final_path`, so corruption reports already use that name.
 pub(crate) fn create_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -161,8 +163,9 @@ fn create_if_missing(
     Ok(())
 }
 
-/// Runs `access`, which uses the database at `path`, and converts a redb error into an `OpenDatabaseError` for that path. A
-/// panic is caught and reported as corruption, because redb's assertions fail on corrupt files.
+/// Runs `access`, which uses the database at `path`, and converts a redb error into an `OpenDatabaseError`
+/// for that path. A panic is caught and reported as corruption, because redb's assertions fail on corrupt
+/// files.
 pub(crate) fn guarded<T>(
     path: &Path,
     access: impl FnOnce() -> Result<T, redb::Error>,
@@ -238,8 +241,8 @@ pub(crate) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
 }
 
 impl StorageFault {
-    /// Wraps this fault in an `io::Error`, for a failed read of the database file. The error's kind is `InvalidData` for
-    /// corruption, and `Unsupported` otherwise.
+    /// Wraps this fault in an `io::Error`, for a failed read of the database file. The error's kind is
+    /// `InvalidData` for corruption, and `Unsupported` otherwise.
     fn into_read_error(self) -> io::Error {
         let kind = if self.is_corruption() { io::ErrorKind::InvalidData } else { io::ErrorKind::Unsupported };
         io::Error::new(kind, self)

@@ -1,8 +1,9 @@
 //! The file system interface, which all I/O for the log, the state, the metadata and snapshots goes through.
 //!
-//! It has three implementations: the [real one](real), [`MemoryDisk`] for an in-memory node, and `SimulatedDisk` for tests,
-//! which can simulate a power cut at any operation. Callers must never assume more than file systems promise. A write is durable
-//! once its file was synced. A creation, rename or removal is durable once its directory was synced.
+//! It has three implementations: the [real one](real), [`MemoryDisk`] for an in-memory node, and
+//! `SimulatedDisk` for tests, which can simulate a power cut at any operation. Callers must never assume more
+//! than file systems promise. A write is durable once its file was synced. A creation, rename or removal is
+//! durable once its directory was synced.
 
 use std::fmt;
 use std::io;
@@ -87,8 +88,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Like [`DiskFile::evict_cached`], for the file at `path`.
     fn evict_cached(&self, path: &Path, offset: u64, length: u64);
 
-    /// Writes a range of a file back to the disk and waits for that, if the system supports it. Unlike a sync, it does not
-    /// guarantee durability. If it fails, the file's next sync reports the error.
+    /// Writes a range of a file back to the disk and waits for that, if the system supports it. Unlike a
+    /// sync, it does not guarantee durability. If it fails, the file's next sync reports the error.
     fn write_back(&self, _path: &Path, _range: std::ops::Range<u64>) {}
 
     /// The disk space that a file takes, which is less than its length if it has holes.
@@ -97,23 +98,25 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If the file does not exist, or its size cannot be read.
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Returns the free space that this process can use on the file system that holds `path`. A file system that reports no size
-    /// is treated as unlimited.
+    /// Returns the free space that this process can use on the file system that holds `path`. A file system
+    /// that reports no size is treated as unlimited.
     ///
     /// # Errors
     ///
     /// If the file system cannot be queried.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Creates the emergency reserve of the data directory `dir`, if it is missing and plenty of space is free. The reserve is a
-    /// file that only occupies disk space, and is deleted to free that space when a log or database write finds the disk full.
+    /// Creates the emergency reserve of the data directory `dir`, if it is missing and plenty of space is
+    /// free. The reserve is a file that only occupies disk space, and is deleted to free that space when a
+    /// log or database write finds the disk full.
     ///
     /// # Errors
     ///
     /// If the reserve's file cannot be checked or written, or the free space cannot be queried.
     fn allocate_emergency_reserve(&self, dir: &Path) -> io::Result<()>;
 
-    /// Deletes the emergency reserve file in `dir`, to free its space when the disk is full. Returns whether there was one.
+    /// Deletes the emergency reserve file in `dir`, to free its space when the disk is full. Returns whether
+    /// there was one.
     fn free_emergency_reserve(&self, dir: &Path) -> bool;
 
     /// Creates a new, empty file for a redb database. The file must not exist yet.
@@ -148,12 +151,12 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If there is no such directory, or a part of it cannot be removed.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Removes a file if it exists, ignoring any error. If called inside the async runtime, the removal may finish after this
-    /// call returns.
+    /// Removes a file if it exists, ignoring any error. If called inside the async runtime, the removal may
+    /// finish after this call returns.
     fn discard(&self, path: &Path);
 
-    /// Like [`Self::discard`], for a file that the caller has open. The handle is closed only after the file is unlinked, so
-    /// that the file can be truncated gradually instead of freed at once.
+    /// Like [`Self::discard`], for a file that the caller has open. The handle is closed only after the file
+    /// is unlinked, so that the file can be truncated gradually instead of freed at once.
     fn discard_open(&self, path: &Path, _file: Arc<dyn DiskFile>) {
         self.discard(path);
     }
@@ -199,12 +202,13 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// If the write fails. Some of the bytes may have been written.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Extends the file by a range that takes disk space and reads as zeros. On Linux, a real disk reserves the space without
-    /// writing the zeros.
+    /// Extends the file by a range that takes disk space and reads as zeros. On Linux, a real disk reserves
+    /// the space without writing the zeros.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::Unsupported`] if the file system cannot preallocate space, and the errors of [`Self::write_all_at`].
+    /// [`io::ErrorKind::Unsupported`] if the file system cannot preallocate space, and the errors of
+    /// [`Self::write_all_at`].
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         self.write_all_at(offset, &vec![0; usize::try_from(length).map_err(io::Error::other)?])
     }
@@ -216,8 +220,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// If the sync fails. The data may then be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// Like [`Self::sync`], for a file whose length has not changed since its last sync. It does not sync the modification time,
-    /// which saves a write.
+    /// Like [`Self::sync`], for a file whose length has not changed since its last sync. It does not sync the
+    /// modification time, which saves a write.
     ///
     /// # Errors
     /// Those of [`Self::sync`].
@@ -225,8 +229,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.sync()
     }
 
-    /// Waits for the write-back that the previous call started, and then starts writing the file's dirty pages back to the disk.
-    /// Unlike a sync, it does not guarantee durability.
+    /// Waits for the write-back that the previous call started, and then starts writing the file's dirty
+    /// pages back to the disk. Unlike a sync, it does not guarantee durability.
     ///
     /// # Errors
     ///
@@ -295,7 +299,8 @@ pub(crate) fn lacks_file_descriptors(error: &io::Error) -> bool {
     error.is_some_and(|error| [Errno::MFILE, Errno::NFILE].contains(&error))
 }
 
-/// Runs `write`. If it fails because the disk is full, calls `make_room` to free some space, and retries once if that returns `true`.
+/// Runs `write`. If it fails because the disk is full, calls `make_room` to free some space, and retries once
+/// if that returns `true`.
 pub(crate) fn with_room(
     write: impl Fn() -> io::Result<()>,
     make_room: impl FnOnce() -> bool,
@@ -317,7 +322,8 @@ pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Atomically and durably replaces the content of a small file with `bytes`. Only the file's owner may read the new file.
+/// Atomically and durably replaces the content of a small file with `bytes`. Only the file's owner may read
+/// the new file.
 ///
 /// # Errors
 ///
@@ -340,8 +346,8 @@ pub fn replace_public_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Re
     write_and_rename(disk, &*disk.create(&new)?, path, bytes)
 }
 
-/// Returns the temporary path at which new content for `path` is written, before it is renamed to `path`. A crash or an error
-/// may leave a file there.
+/// Returns the temporary path at which new content for `path` is written, before it is renamed to `path`. A
+/// crash or an error may leave a file there.
 pub fn replacement_path(path: &Path) -> PathBuf {
     path.with_extension("new")
 }

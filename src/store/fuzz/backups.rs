@@ -11,11 +11,11 @@ use crate::copies::backup::{self, BackupDecoder, Decoded};
 use crate::files::format::blocks::{self, START_BYTES};
 use crate::mvcc::tables::TableWriter;
 
-/// Fuzzes a backup file, both as the command line reads it and as a cluster restores it. Returns whether the unmodified input
-/// was accepted.
+/// Fuzzes a backup file, both as the command line reads it and as a cluster restores it. Returns whether the
+/// unmodified input was accepted.
 ///
-/// Decoding must give the same result however the input is split into pieces. An accepted backup must be restorable unless its
-/// revision is too high, and the restored store must produce a valid backup again.
+/// Decoding must give the same result however the input is split into pieces. An accepted backup must be
+/// restorable unless its revision is too high, and the restored store must produce a valid backup again.
 pub fn backup_file(input: &[u8]) -> bool {
     let is_taken = take_backup(input);
     take_backup(&mend(input, *b"ASPENBAK", |rows| {
@@ -30,8 +30,8 @@ pub fn backup_file(input: &[u8]) -> bool {
     is_taken
 }
 
-/// Decodes the catalog (leases, users, roles and clients) of the backup in `input`, ignoring its checksum. If the catalog is
-/// valid, checks that it can be restored and then backed up again.
+/// Decodes the catalog (leases, users, roles and clients) of the backup in `input`, ignoring its checksum. If
+/// the catalog is valid, checks that it can be restored and then backed up again.
 fn restore_catalog(input: &[u8]) {
     let encoded = input.get(START_BYTES + blocks::BLOCK_HEAD_BYTES..).unwrap_or_default();
     let Ok(catalog) = <aspen_model::BackupCatalog as prost::Message>::decode(encoded) else { return };
@@ -70,8 +70,8 @@ pub(super) fn take_backup(input: &[u8]) -> bool {
     }
 }
 
-/// Decodes a backup by feeding it to the decoder `piece_bytes` at a time. Returns the decoded parts, and the error that ended
-/// the decoding, if any.
+/// Decodes a backup by feeding it to the decoder `piece_bytes` at a time. Returns the decoded parts, and the
+/// error that ended the decoding, if any.
 fn decode_backup(input: &[u8], piece_bytes: usize) -> (Vec<Decoded>, Option<String>) {
     let mut decoder = BackupDecoder::default();
     let mut parts = Vec::new();
@@ -107,8 +107,8 @@ fn restore(parts: &[Decoded]) {
         };
         match taken {
             Ok(_) => {}
-            // A restore may refuse the header of a valid backup. A restore must raise the store's revision above the backup's,
-            // which is impossible if the backup's revision is too high.
+            // A restore may refuse the header of a valid backup. A restore must raise the store's revision
+            // above the backup's, which is impossible if the backup's revision is too high.
             Err(KvError::BadRestore { .. }) if matches!(part, Decoded::Header(_)) => return,
             Err(error) => panic!("a backup that is whole cannot be restored: {error}"),
         }

@@ -9,8 +9,8 @@ use crate::copies::backup::{
     BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position,
 };
 
-/// Fuzzes a change file, which is an incremental backup. If the reader accepts the input, the writer must accept its rows too,
-/// and the written copy must have the same content.
+/// Fuzzes a change file, which is an incremental backup. If the reader accepts the input, the writer must
+/// accept its rows too, and the written copy must have the same content.
 pub fn change_file(input: &[u8]) -> bool {
     take(&mend(input, MAGIC, |rows| {
         let mut rest = &rows[..];

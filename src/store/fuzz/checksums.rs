@@ -2,9 +2,9 @@
 
 use crate::files::format::blocks::{self, Magic, START_BYTES, TRAILER_BYTES, Totals};
 
-/// Returns a copy of `input`, a fuzzed file of checksummed blocks, with correct lengths, checksums and totals. The copy starts
-/// with `magic` and format version 1. `mend_rows` is called for each chunk. It returns the chunk's number of rows, and may
-/// correct the rows too.
+/// Returns a copy of `input`, a fuzzed file of checksummed blocks, with correct lengths, checksums and
+/// totals. The copy starts with `magic` and format version 1. `mend_rows` is called for each chunk. It
+/// returns the chunk's number of rows, and may correct the rows too.
 pub(super) fn mend(input: &[u8], magic: Magic, mend_rows: impl Fn(&mut Vec<u8>) -> u64) -> Vec<u8> {
     let mut file = [&magic[..], &1_u32.to_le_bytes()].concat();
     let mut rest = input.get(START_BYTES..).unwrap_or_default();

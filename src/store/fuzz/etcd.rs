@@ -7,7 +7,8 @@ use super::store::Store;
 use super::{Seeds, a_cluster};
 use crate::copies::etcd_snapshot::{self, Export};
 
-/// Fuzzes the conversion of an etcd snapshot. The input must be refused, or become a backup that can be restored.
+/// Fuzzes the conversion of an etcd snapshot. The input must be refused, or become a backup that can be
+/// restored.
 pub fn etcd_snapshot(input: &[u8]) -> bool {
     let take = |input: &[u8]| {
         let Ok((backup, _)) = etcd_snapshot::fuzz::convert(input) else { return false };

@@ -60,24 +60,27 @@ pub fn records(input: &[u8]) -> bool {
     }
 }
 
-/// Decodes the request in a log entry, and checks that it survives an encoding round trip and can be applied without a panic.
-/// Returns whether it could be decoded.
+/// Decodes the request in a log entry, and checks that it survives an encoding round trip and can be applied
+/// without a panic. Returns whether it could be decoded.
 pub fn request(proposal: &Proposal) -> bool {
     let Ok(logged) = decode_request(proposal) else { return false };
     match encoding::encode_with(&logged.request, logged.trailer) {
         Ok(again) => assert_eq!(decode_request(&again).expect("it was encoded"), logged),
-        // Refusing to encode an oversized request is not a bug, because such a request never reaches a Raft log.
+        // Refusing to encode an oversized request is not a bug, because such a request never reaches a Raft
+        // log.
         Err(KvError::RequestTooLarge { .. }) => return true,
         Err(error) => panic!("a request that was decoded cannot be encoded: {error}"),
     }
-    // Applying a valid logged request must not panic. An error is fine, because every member would refuse the request in the same way.
+    // Applying a valid logged request must not panic. An error is fine, because every member would refuse the
+    // request in the same way.
     if crate::apply::compression::expand(logged.clone()).is_ok_and(|original| original.validate().is_ok()) {
         Store::seeded().apply_logged(logged).ok();
     }
     true
 }
 
-/// Decodes the input as one write to the Raft log's file, which holds several records, and checks that they survive a round trip.
+/// Decodes the input as one write to the Raft log's file, which holds several records, and checks that they
+/// survive a round trip.
 fn log_write(write: &[u8]) -> bool {
     for record in wal::write_for_fuzzing(write.to_vec(), true).unwrap_or_default() {
         match record {
@@ -120,8 +123,8 @@ fn in_state<H: Serialize + DeserializeOwned>(table: Table, record: &[u8]) -> boo
     encoding::verify_and_decode::<H>(table, KEY, record).is_ok()
 }
 
-/// Checks that a record of `Table::Changes` survives a round trip, after its checksum is corrected. `in_state` does this for
-/// other tables, but cannot handle a decoded header that borrows from the record.
+/// Checks that a record of `Table::Changes` survives a round trip, after its checksum is corrected.
+/// `in_state` does this for other tables, but cannot handle a decoded header that borrows from the record.
 fn changed(record: &[u8]) -> bool {
     const TABLE: Table = Table::Changes;
     let key = ChangeId { revision: Revision(5), sub: 1 }.to_key();

@@ -42,7 +42,8 @@ impl Store {
         store
     }
 
-    /// Applies a request the way a cluster member would: encodes it as a log entry, decodes that entry, and applies it.
+    /// Applies a request the way a cluster member would: encodes it as a log entry, decodes that entry, and
+    /// applies it.
     pub fn apply(&mut self, request: Request) -> Result<Reply, KvError> {
         let proposal = encode_request(&request)?;
         let decoded = decode_request(&proposal).expect("what was encoded can be decoded");

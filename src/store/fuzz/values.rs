@@ -7,9 +7,9 @@ use crate::apply::compression::{encode_compressed, expand};
 use crate::files::format::packed::{COMPRESSED_MIN_BYTES, Value};
 use crate::mvcc::encoding::decode_request;
 
-/// Fuzzes value compression in two ways. First, the input is repeated to form a client's value, which must survive compression
-/// and decompression. Second, the input is parsed as a stored value with its compression tag. If that decompresses, the result
-/// must not depend on what the output buffer held before.
+/// Fuzzes value compression in two ways. First, the input is repeated to form a client's value, which must
+/// survive compression and decompression. Second, the input is parsed as a stored value with its compression
+/// tag. If that decompresses, the result must not depend on what the output buffer held before.
 pub fn compressed_value(input: &[u8]) -> bool {
     let long: Vec<u8> = input.iter().copied().cycle().take(input.len() + COMPRESSED_MIN_BYTES).collect();
     let put = Request::put("k", long);

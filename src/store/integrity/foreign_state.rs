@@ -1,5 +1,5 @@
-//! Recognizes a state file that was copied from another cluster. Other checks can miss such a file, because its checksums are
-//! right, and its log IDs may match this node's log.
+//! Recognizes a state file that was copied from another cluster. Other checks can miss such a file, because
+//! its checksums are right, and its log IDs may match this node's log.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use openraft::EntryPayload;
 use crate::metadata::Metadata;
 use crate::types::{Entry, SnapshotMeta, StoredMembership};
 
-/// The public keys of all nodes that this node's metadata knows. They are compared with the membership in a state file, to
-/// detect a state that came from another cluster.
+/// The public keys of all nodes that this node's metadata knows. They are compared with the membership in a
+/// state file, to detect a state that came from another cluster.
 pub struct KnownKeys {
     node_id: NodeId,
     keys: BTreeSet<PublicKey>,
@@ -24,12 +24,12 @@ impl KnownKeys {
         Self { node_id: metadata.node_id(), keys }
     }
 
-    /// Whether `members`, the membership in a state file, belongs to another cluster. It does if it lists this node's ID, but
-    /// none of the public keys that this node knows.
+    /// Whether `members`, the membership in a state file, belongs to another cluster. It does if it lists
+    /// this node's ID, but none of the public keys that this node knows.
     ///
-    /// A new node also applies memberships from long before it joined, and those can meet the same condition. So `members` never
-    /// counts as foreign if this node's own `snapshot` or log has the same membership. `logged` is this node's log entry at the
-    /// membership's index.
+    /// A new node also applies memberships from long before it joined, and those can meet the same condition.
+    /// So `members` never counts as foreign if this node's own `snapshot` or log has the same membership.
+    /// `logged` is this node's log entry at the membership's index.
     pub fn is_foreign(
         &self,
         members: &StoredMembership,

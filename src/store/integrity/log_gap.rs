@@ -1,25 +1,25 @@
 //! Detects at startup that the log was purged beyond the last entry that the state has applied.
 //!
-//! The entries between those two indexes are then missing from both the log and the state. So the node has lost writes, and must
-//! be repaired.
+//! The entries between those two indexes are then missing from both the log and the state. So the node has
+//! lost writes, and must be repaired.
 
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
-/// A range of lost log entries, after `applied` and up to `purged`. They were purged from the Raft log, but neither the state
-/// nor a snapshot includes them.
+/// A range of lost log entries, after `applied` and up to `purged`. They were purged from the Raft log, but
+/// neither the state nor a snapshot includes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The index of the last entry that the state or a snapshot includes, whichever is higher. It is `None` if neither includes
-    /// any entry.
+    /// The index of the last entry that the state or a snapshot includes, whichever is higher. It is `None`
+    /// if neither includes any entry.
     pub applied: Option<u64>,
     /// The last entry that was purged from the log.
     pub purged: u64,
 }
 
 impl Gap {
-    /// Returns the gap if `log` has purged entries that neither `state` nor its snapshot includes. Returns `None` if no entries
-    /// are missing.
+    /// Returns the gap if `log` has purged entries that neither `state` nor its snapshot includes. Returns
+    /// `None` if no entries are missing.
     pub fn between(log: &DiskLog, state: &StateMachine) -> Option<Self> {
         let applied = state.reader().applied_index().max(state.snapshot_index());
         log.purged_index().filter(|purged| applied < Some(*purged)).map(|purged| Self { applied, purged })

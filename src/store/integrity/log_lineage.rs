@@ -1,12 +1,13 @@
 //! Checks whether another node's log entry is also part of this node's history (ADR 0064).
 //!
-//! Log IDs alone cannot show that, because a leader whose disk was rolled back can reuse them for other entries. So this module
-//! also compares lineages. A lineage is a running hash of all entries, which the state keeps.
+//! Log IDs alone cannot show that, because a leader whose disk was rolled back can reuse them for other
+//! entries. So this module also compares lineages. A lineage is a running hash of all entries, which the
+//! state keeps.
 //!
 //! # Invariants
 //!
-//! - Each `Position` and each `Relation` is based on a single version of the log. Computing one fails if entries are truncated
-//!   or purged while they are being read.
+//! - Each `Position` and each `Relation` is based on a single version of the log. Computing one fails if
+//!   entries are truncated or purged while they are being read.
 //! - [`Relation::Twin`] is returned only if the two nodes have different hashes for the same log ID.
 
 #[cfg(test)]
@@ -27,23 +28,23 @@ use crate::state::StateReader;
 use crate::types::LogId;
 use crate::wal::{DiskLogReader, Slot};
 
-/// The capacity of the cache of running hashes. A running hash covers all log entries up to one index. Several are cached,
-/// because each lagging member's history is compared at that member's own index.
+/// The capacity of the cache of running hashes. A running hash covers all log entries up to one index.
+/// Several are cached, because each lagging member's history is compared at that member's own index.
 const REMEMBERED_MAX_COUNT: usize = 64;
 
-/// The most entries that `LogLineage::tail` returns for comparison with another node's history. It returns one for each leader
-/// that wrote uncommitted entries in this log, starting with the most recent leader.
+/// The most entries that `LogLineage::tail` returns for comparison with another node's history. It returns
+/// one for each leader that wrote uncommitted entries in this log, starting with the most recent leader.
 const TAIL_LEADERS_MAX_COUNT: usize = 16;
 
-/// A log entry's ID, with hashes that identify the history up to that entry. It is sent between nodes, so its encoding must stay
-/// stable.
+/// A log entry's ID, with hashes that identify the history up to that entry. It is sent between nodes, so its
+/// encoding must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The log entry's ID.
     pub log_id: LogId,
-    /// The running hash of all entries up to this one, and the latest anchor at or before this entry. An anchor records the log
-    /// ID and running hash of a leader's first entry or first request. The field is `None` if the hash is unknown, for example
-    /// below cluster version 5.
+    /// The running hash of all entries up to this one, and the latest anchor at or before this entry. An
+    /// anchor records the log ID and running hash of a leader's first entry or first request. The field is
+    /// `None` if the hash is unknown, for example below cluster version 5.
     pub lineage: Option<(u64, Anchor)>,
 }
 
@@ -53,17 +54,18 @@ impl From<LogId> for Position {
     }
 }
 
-/// Whether a node's history contains a given entry of another node. It is sent between nodes, so its encoding must stay stable.
+/// Whether a node's history contains a given entry of another node. It is sent between nodes, so its encoding
+/// must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// The history has the entry. If that index was already purged from the log, this means only that two weaker checks found no
-    /// conflict. They compare the order of log IDs, and the hashes that the state keeps for each leader's first entries
-    /// (anchors).
+    /// The history has the entry. If that index was already purged from the log, this means only that two
+    /// weaker checks found no conflict. They compare the order of log IDs, and the hashes that the state
+    /// keeps for each leader's first entries (anchors).
     Contains,
     /// The history ends before the entry, or has another ID at its index.
     Lacks,
-    /// The history has an entry with the same log ID, but the hash of all entries up to it differs. So the two histories have
-    /// diverged.
+    /// The history has an entry with the same log ID, but the hash of all entries up to it differs. So the
+    /// two histories have diverged.
     Twin,
 }
 
@@ -72,11 +74,11 @@ impl Applied {
         self.anchors.iter().rev().find(|anchor| anchor.log_id.index <= index).copied()
     }
 
-    /// Decides whether this node's history contains `other`, another node's entry, if this node has already purged that index
-    /// from its log. `later` is an entry of this node at or after that index.
+    /// Decides whether this node's history contains `other`, another node's entry, if this node has already
+    /// purged that index from its log. `later` is an entry of this node at or after that index.
     ///
-    /// It compares each node's latest anchor at or before the index. An anchor is the log ID and running hash of one of a
-    /// leader's first entries. The result is:
+    /// It compares each node's latest anchor at or before the index. An anchor is the log ID and running hash
+    /// of one of a leader's first entries. The result is:
     ///
     /// - `Lacks` if the anchors have different log IDs.
     /// - `Twin` if only their hashes differ.
@@ -92,30 +94,33 @@ impl Applied {
     }
 }
 
-/// Compares other nodes' entries with this node's history, which consists of its log and its state. Clones share both.
+/// Compares other nodes' entries with this node's history, which consists of its log and its state. Clones
+/// share both.
 #[derive(Clone)]
 pub struct LogLineage {
     log: DiskLogReader,
     state: StateReader,
-    /// Caches, by log index, the running hash of all entries up to that index. The lock is held while a missing hash is computed
-    /// from the log, which may take seconds.
+    /// Caches, by log index, the running hash of all entries up to that index. The lock is held while a
+    /// missing hash is computed from the log, which may take seconds.
     remembered: Arc<Mutex<BTreeMap<u64, u64>>>,
 }
 
 impl LogLineage {
-    /// Creates a `LogLineage` that reads this node's history from `log` and `state`. Its cache of hashes starts empty.
+    /// Creates a `LogLineage` that reads this node's history from `log` and `state`. Its cache of hashes
+    /// starts empty.
     pub fn new(log: DiskLogReader, state: StateReader) -> Self {
         Self { log, state, remembered: Arc::default() }
     }
 
-    /// Returns the last entry that this node both has and knows to be committed. That is the later of `applied` and the log's
-    /// last known committed ID. The committed ID is ignored if this node's log does not extend that far yet.
+    /// Returns the last entry that this node both has and knows to be committed. That is the later of
+    /// `applied` and the log's last known committed ID. The committed ID is ignored if this node's log does
+    /// not extend that far yet.
     pub fn committed(&self, applied: Option<LogId>) -> Option<LogId> {
         self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
     }
 
-    /// Returns the position of one of this node's entries: its ID, and the running hash of all entries up to it. The hash may be
-    /// missing, for example if the entry is purged.
+    /// Returns the position of one of this node's entries: its ID, and the running hash of all entries up to
+    /// it. The hash may be missing, for example if the entry is purged.
     ///
     /// # Errors
     ///
@@ -141,8 +146,9 @@ impl LogLineage {
         let applied = self.state.lineage().await?;
         let slot = match applied.last {
             Some(last) if last.index == index => Slot::Entry(last),
-            // The state is ahead of the log, so the log's entry at this index may be outdated and is ignored. This happens while
-            // a snapshot is installed, which replaces the state first and purges the log afterwards.
+            // The state is ahead of the log, so the log's entry at this index may be outdated and is ignored.
+            // This happens while a snapshot is installed, which replaces the state first and purges the log
+            // afterwards.
             Some(last) if last.index > index && !self.log_reaches(last) => Slot::Before(last),
             _ => self.log.slot(index).await?,
         };
@@ -160,8 +166,8 @@ impl LogLineage {
         Ok(relation)
     }
 
-    /// Returns the position of each leader's last entry among the log entries after `committed`. The positions are ordered
-    /// newest first, and limited to `TAIL_LEADERS_MAX_COUNT`.
+    /// Returns the position of each leader's last entry among the log entries after `committed`. The
+    /// positions are ordered newest first, and limited to `TAIL_LEADERS_MAX_COUNT`.
     ///
     /// # Errors
     ///
@@ -181,7 +187,8 @@ impl LogLineage {
         Ok(tail)
     }
 
-    /// Finds the last log entry whose ID is at most `limit`. Returns `None` if there is no such entry, or if it was purged.
+    /// Finds the last log entry whose ID is at most `limit`. Returns `None` if there is no such entry, or if
+    /// it was purged.
     ///
     /// # Errors
     ///
@@ -215,9 +222,9 @@ impl LogLineage {
         Ok(Some((hash.await.map_err(|error| io::Error::other(error.to_string()))??, anchor)))
     }
 
-    /// Computes and caches the running hash of all entries up to `index`, which is already applied. It starts from the nearest
-    /// known hash, and adds or subtracts the entries in between. Known hashes are the cached ones and `newest`, the last applied
-    /// index with its hash.
+    /// Computes and caches the running hash of all entries up to `index`, which is already applied. It starts
+    /// from the nearest known hash, and adds or subtracts the entries in between. Known hashes are the cached
+    /// ones and `newest`, the last applied index with its hash.
     async fn applied_hash(&self, index: u64, newest: (u64, u64)) -> io::Result<u64> {
         let mut remembered = self.remembered.lock().await;
         let purged = self.log.purged_index();

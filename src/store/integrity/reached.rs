@@ -1,5 +1,5 @@
-//! Finds up to which log entry a stopped node's data is durable, so that a data directory that was rolled back to an older copy
-//! can be recognized.
+//! Finds up to which log entry a stopped node's data is durable, so that a data directory that was rolled
+//! back to an older copy can be recognized.
 
 use std::io;
 
@@ -10,8 +10,8 @@ use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
 impl DurablePosition {
-    /// Returns how far a stopped node's durable data reaches, based on its log and its state. Both are needed, because the state
-    /// is ahead of the log if the node stopped right after installing a snapshot.
+    /// Returns how far a stopped node's durable data reaches, based on its log and its state. Both are
+    /// needed, because the state is ahead of the log if the node stopped right after installing a snapshot.
     ///
     /// # Errors
     ///

@@ -1,18 +1,19 @@
 //! The scrub, which slowly verifies everything on disk while the node runs.
 //!
-//! A pass verifies the log's records, the blocks of the state's file, the state's rows, and the chunks of the current snapshot.
-//! Both blocks and rows are checked, because redb serves rows from its own cache. The row check shows that redb's data is
-//! intact, and the block check shows that the disk holds the same bytes. Before reading, the scrub evicts the data from the
-//! system's page cache, so that the read goes to the disk.
+//! A pass verifies the log's records, the blocks of the state's file, the state's rows, and the chunks of the
+//! current snapshot. Both blocks and rows are checked, because redb serves rows from its own cache. The row
+//! check shows that redb's data is intact, and the block check shows that the disk holds the same bytes.
+//! Before reading, the scrub evicts the data from the system's page cache, so that the read goes to the disk.
 //!
-//! The scrub cannot bypass the disk's own cache, and skips unused pages. Corruption of the log or the state raises the
-//! corruption alarm, which stops the node. A corrupt snapshot does not stop the node, but is rebuilt from the state.
+//! The scrub cannot bypass the disk's own cache, and skips unused pages. Corruption of the log or the state
+//! raises the corruption alarm, which stops the node. A corrupt snapshot does not stop the node, but is
+//! rebuilt from the state.
 //!
 //! # Invariants
 //!
-//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one log write, row or snapshot chunk. Its read transaction lasts at most
-//! `SCRUB_STEP_MAX_MS`, plus the time for one row and for a recount. The recount scans the step's rows a second time, backwards,
-//! to check their number.
+//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one log write, row or snapshot chunk. Its read
+//! transaction lasts at most `SCRUB_STEP_MAX_MS`, plus the time for one row and for a recount. The recount
+//! scans the step's rows a second time, backwards, to check their number.
 
 use std::io::BufReader;
 use std::sync::Arc;
@@ -81,8 +82,8 @@ impl Scrubber {
         Self { log: log.scrub(), state: state.on_disk(), space: state.space() }
     }
 
-    /// Waits until the log or the state reports corruption or a disk failure, and returns that fault. It may be found by an
-    /// ordinary read or write, or by a scrub pass.
+    /// Waits until the log or the state reports corruption or a disk failure, and returns that fault. It may
+    /// be found by an ordinary read or write, or by a scrub pass.
     pub async fn damage(&self) -> StorageFault {
         tokio::select! {
             damage = self.log.alarm().raised() => damage,
@@ -90,7 +91,8 @@ impl Scrubber {
         }
     }
 
-    /// Returns a new scrub pass, positioned at the start of the log. Nothing is verified until the caller passes it to `step`.
+    /// Returns a new scrub pass, positioned at the start of the log. Nothing is verified until the caller
+    /// passes it to `step`.
     pub fn begin(&self) -> Pass {
         Pass {
             stage: Stage::Log { from: ScrubPosition::START },
@@ -100,12 +102,13 @@ impl Scrubber {
         }
     }
 
-    /// Does the next step of a scrub pass. Returns the number of bytes read, or `None` when the pass is complete. It blocks on
-    /// the disk, and may then sleep so that it does not hold up the Raft log's syncs.
+    /// Does the next step of a scrub pass. Returns the number of bytes read, or `None` when the pass is
+    /// complete. It blocks on the disk, and may then sleep so that it does not hold up the Raft log's syncs.
     ///
     /// # Errors
     ///
-    /// The first corruption or disk failure that is found in the log or the state. [`Self::damage`] returns it too.
+    /// The first corruption or disk failure that is found in the log or the state. [`Self::damage`] returns
+    /// it too.
     pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, StorageFault> {
         let before = pass.tally;
         pass.throttle.begin_step();

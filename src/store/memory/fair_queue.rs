@@ -1,16 +1,18 @@
-//! A semaphore that is shared fairly among connections, weighted by the amounts that they ask for (self-clocked fair queueing).
+//! A semaphore that is shared fairly among connections, weighted by the amounts that they ask for
+//! (self-clocked fair queueing).
 //!
-//! Each waiting request gets a virtual finish time: a start time plus the amount that it asks for. The start time is the later
-//! of two finish times, that of the connection's previous request and that of the last request served. The earliest finish time
-//! is served first, so a connection with many waiting requests mostly delays itself.
+//! Each waiting request gets a virtual finish time: a start time plus the amount that it asks for. The start
+//! time is the later of two finish times, that of the connection's previous request and that of the last
+//! request served. The earliest finish time is served first, so a connection with many waiting requests
+//! mostly delays itself.
 //!
 //! # Invariants
 //!
-//! - The sum of all permits stays within the capacity. As an exception, a permit larger than the capacity is granted if no other
-//!   is held.
+//! - The sum of all permits stays within the capacity. As an exception, a permit larger than the capacity is
+//!   granted if no other is held.
 //! - A full queue refuses the request that it would serve last, so one connection cannot lock others out.
-//! - A wait times out only if no permit is released and no holder reports progress for the whole timeout. Later arrivals cannot
-//!   overtake a request forever.
+//! - A wait times out only if no permit is released and no holder reports progress for the whole timeout.
+//!   Later arrivals cannot overtake a request forever.
 
 #[cfg(test)]
 mod tests;
@@ -32,14 +34,14 @@ tokio::task_local! {
 }
 
 impl Flow {
-    /// Returns the flow (usually a client's connection) that the enclosing call of `enter` has set. Outside such a call it
-    /// returns `Flow(0)`, which all other work shares.
+    /// Returns the flow (usually a client's connection) that the enclosing call of `enter` has set. Outside
+    /// such a call it returns `Flow(0)`, which all other work shares.
     pub fn current() -> Self {
         CURRENT_FLOW.try_with(|flow| *flow).unwrap_or(Self(0))
     }
 
-    /// Makes this the current flow while `poll` runs. Code in lower layers can then queue requests by connection without being
-    /// passed the connection.
+    /// Makes this the current flow while `poll` runs. Code in lower layers can then queue requests by
+    /// connection without being passed the connection.
     pub fn enter<T>(self, poll: impl FnOnce() -> T) -> T {
         CURRENT_FLOW.sync_scope(self, poll)
     }
@@ -50,7 +52,8 @@ impl Flow {
     }
 }
 
-/// A semaphore at which connections take turns, weighted by the amounts that they ask for. Clones share the queue.
+/// A semaphore at which connections take turns, weighted by the amounts that they ask for. Clones share the
+/// queue.
 #[derive(Clone)]
 pub struct FairQueue(Arc<Mutex<State>>);
 
@@ -75,12 +78,12 @@ struct State {
     waiting: BTreeMap<Position, Waiter>,
     waiting_max_count: usize,
     backlogs: HashMap<Flow, Backlog>,
-    /// The virtual finish time of the last waiting request that got a permit. Virtual time advances by the amounts that requests
-    /// ask for, not by a clock.
+    /// The virtual finish time of the last waiting request that got a permit. Virtual time advances by the
+    /// amounts that requests ask for, not by a clock.
     virtual_time: u64,
     arrival_count: u64,
-    /// When a permit was last released while requests were waiting, or `note_progress` was last called. The timeouts of waiting
-    /// requests restart from this time.
+    /// When a permit was last released while requests were waiting, or `note_progress` was last called. The
+    /// timeouts of waiting requests restart from this time.
     moved_at: Option<Instant>,
 }
 
@@ -107,7 +110,8 @@ struct Backlog {
 struct Queued<'a>(&'a FairQueue, Position);
 
 impl FairQueue {
-    /// Creates a queue whose permits may add up to `capacity`, and in which at most `waiting_max_count` requests may wait.
+    /// Creates a queue whose permits may add up to `capacity`, and in which at most `waiting_max_count`
+    /// requests may wait.
     pub fn new(capacity: usize, waiting_max_count: usize) -> Self {
         let usage = Usage { capacity, ..Usage::default() };
         Self(Arc::new(Mutex::new(State { usage, waiting_max_count, ..State::default() })))
@@ -119,8 +123,9 @@ impl FairQueue {
         (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
     }
 
-    /// Waits for a permit for `amount`, taking turns with other flows. Returns `None` if the queue is full and refuses this
-    /// request, or if the wait times out. The `timeout` restarts whenever any permit is released or a holder reports progress.
+    /// Waits for a permit for `amount`, taking turns with other flows. Returns `None` if the queue is full
+    /// and refuses this request, or if the wait times out. The `timeout` restarts whenever any permit is
+    /// released or a holder reports progress.
     pub async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         if let Some(permit) = self.try_acquire(amount) {
             return Some(permit);
@@ -163,8 +168,8 @@ impl FairQueue {
         let mut state = self.lock();
         let result = change(&mut state);
         let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
-        // Release the lock before passing the permits on. If a waiter has gone, its permit is dropped below, and dropping a
-        // permit takes the lock again.
+        // Release the lock before passing the permits on. If a waiter has gone, its permit is dropped below,
+        // and dropping a permit takes the lock again.
         drop(state);
         for Waiter { amount, grant, .. } in served {
             grant.send(Permit { queue: self.clone(), amount }).ok();
@@ -178,7 +183,8 @@ impl FairQueue {
 }
 
 impl Usage {
-    /// Records a permit of `amount` as granted if it fits, and returns whether it did. Any amount fits while nothing is in use.
+    /// Records a permit of `amount` as granted if it fits, and returns whether it did. Any amount fits while
+    /// nothing is in use.
     fn take(&mut self, amount: usize) -> bool {
         let fits = self.amount + amount.min(self.capacity) <= self.capacity;
         if fits {
@@ -214,8 +220,8 @@ impl State {
         self.remove(position)
     }
 
-    /// Removes a request from the queue without serving it. Its amount is subtracted from its connection's virtual finish time,
-    /// so that the connection is not charged for it.
+    /// Removes a request from the queue without serving it. Its amount is subtracted from its connection's
+    /// virtual finish time, so that the connection is not charged for it.
     fn cancel(&mut self, position: Position) {
         if let Some(waiter) = self.remove(position)
             && let Some(backlog) = self.backlogs.get_mut(&waiter.flow)

@@ -1,4 +1,5 @@
-//! Stores the node ID under which a cluster has admitted this node, in a data directory that has no log entries yet.
+//! Stores the node ID under which a cluster has admitted this node, in a data directory that has no log
+//! entries yet.
 
 use aspen_model::{ClusterId, NodeId, NodeInfo, Peer};
 
@@ -36,8 +37,8 @@ impl Metadata {
             if *roster != Roster::default() {
                 put(table, ROSTER, roster)?;
             }
-            // Any stored agreement to bootstrap a cluster is removed. It would mark this node as an initial member, which may
-            // vote although it has no log.
+            // Any stored agreement to bootstrap a cluster is removed. It would mark this node as an initial
+            // member, which may vote although it has no log.
             table.remove(FOUNDING)?;
             put(table, ID_WAS_ASSIGNED, &true)
         })

@@ -89,7 +89,8 @@ pub enum MetadataError {
 }
 
 impl MetadataError {
-    /// Converts this error into a `StorageFault` for the metadata file at `file`. The fault names the affected row if that is known.
+    /// Converts this error into a `StorageFault` for the metadata file at `file`. The fault names the
+    /// affected row if that is known.
     pub(crate) fn damage_in(self, file: &Path) -> StorageFault {
         match self {
             Self::Record { source, .. } => {

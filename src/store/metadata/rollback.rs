@@ -1,13 +1,14 @@
-//! Types with which members detect that a node's data directory was rolled back to a disk snapshot or an old copy.
+//! Types with which members detect that a node's data directory was rolled back to a disk snapshot or an old
+//! copy.
 //!
-//! A data directory only ever moves forward. Each node counts its starts in its directory, and reports to the other members how
-//! far its log and vote are on disk. They remember that position. If the node later starts at an earlier position, its directory
-//! has lost acknowledged entries or a vote.
+//! A data directory only ever moves forward. Each node counts its starts in its directory, and reports to the
+//! other members how far its log and vote are on disk. They remember that position. If the node later starts
+//! at an earlier position, its directory has lost acknowledged entries or a vote.
 //!
 //! # Invariants
 //!
-//! Members only remember positions that survive a power cut. A node reports only what it has synced. Uncommitted entries never
-//! count, because another leader may truncate them.
+//! Members only remember positions that survive a power cut. A node reports only what it has synced.
+//! Uncommitted entries never count, because another leader may truncate them.
 
 use aspen_model::ClusterVersion;
 use serde::{Deserialize, Serialize};
@@ -24,12 +25,12 @@ pub struct DurablePosition {
 }
 
 impl DurablePosition {
-    /// Merges this position with the newer report `now`. The result has the vote of `now`. It also has the log position of
-    /// `now`, unless the one in `self` has both a greater log ID and a higher index.
+    /// Merges this position with the newer report `now`. The result has the vote of `now`. It also has the
+    /// log position of `now`, unless the one in `self` has both a greater log ID and a higher index.
     #[must_use]
     pub fn or_further(self, now: Self) -> Self {
-        // Comparing log IDs is not enough, because they order by term first. An entry that was truncated may have a later term
-        // than the last entry of the longer log that replaced it.
+        // Comparing log IDs is not enough, because they order by term first. An entry that was truncated may
+        // have a later term than the last entry of the longer log that replaced it.
         let index = |log: Option<LogId>| log.map(|it| it.index);
         let is_further = self.log > now.log && index(self.log) > index(now.log);
         Self { log: if is_further { self.log } else { now.log }, vote: now.vote }
@@ -37,9 +38,9 @@ impl DurablePosition {
 
     /// Whether this position's log or vote is behind that of the earlier position `before`.
     pub fn lacks(&self, before: &Self) -> bool {
-        // A log is also behind if its last entry has a lower term, because that term never decreases. Comparing indexes alone
-        // would miss an old copy that is long enough only because of uncommitted entries, which a later leader replaced with
-        // fewer entries.
+        // A log is also behind if its last entry has a lower term, because that term never decreases.
+        // Comparing indexes alone would miss an old copy that is long enough only because of uncommitted
+        // entries, which a later leader replaced with fewer entries.
         let is_behind = |own: LogId, before: LogId| {
             own.index < before.index || own.leader_id.term < before.leader_id.term
         };
@@ -52,7 +53,8 @@ impl DurablePosition {
 /// Identifies one run of a node, from its start to its exit, and the data directory that it runs on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// Identifies the data directory. It is a random number that was generated when the directory was created.
+    /// Identifies the data directory. It is a random number that was generated when the directory was
+    /// created.
     pub incarnation: u64,
     /// How often the node was started on this data directory, including this start.
     pub starts: u64,
@@ -60,8 +62,8 @@ pub struct Process {
     pub boot: u64,
     /// The newest cluster version that the process's build supports.
     pub supports: ClusterVersion,
-    /// How far the node's log and vote are on disk. In the copy of this struct that another member stores, it is the furthest
-    /// position that the process has reported to that member.
+    /// How far the node's log and vote are on disk. In the copy of this struct that another member stores, it
+    /// is the furthest position that the process has reported to that member.
     pub reached: DurablePosition,
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use aspen_model::{Founders, NodeId, NodeInfo, PublicKey};
 use serde::{Deserialize, Serialize};
 
-/// What this node knows about the members that its setting `initial_cluster` names. It is stored in the metadata, so fields are
-/// only ever added at the end.
+/// What this node knows about the members that its setting `initial_cluster` names. It is stored in the
+/// metadata, so fields are only ever added at the end.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
     /// For each name in `initial_cluster`, the public key of the member that last answered under that name.
@@ -18,7 +18,8 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// The node IDs and public keys of the cluster's initial members. Returns `None` unless this node is one of them.
+    /// The node IDs and public keys of the cluster's initial members. Returns `None` unless this node is one
+    /// of them.
     pub fn founders(&self) -> Option<Founders> {
         let mut initial = self.initial.iter().map(|(node_id, info)| (*node_id, info.public_key));
         Some(Founders::new(initial.next()?, initial))

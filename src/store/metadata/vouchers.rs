@@ -1,5 +1,5 @@
-//! Vouchers, which are lists of the cluster's members that other members have signed. This node presents them to prove its
-//! membership to a member that has not learned of it yet.
+//! Vouchers, which are lists of the cluster's members that other members have signed. This node presents them
+//! to prove its membership to a member that has not learned of it yet.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ impl Metadata {
         self.lock().vouchers.clone()
     }
 
-    /// Replaces the stored memberships that other members have signed. They are on disk when the call returns.
+    /// Replaces the stored memberships that other members have signed. They are on disk when the call
+    /// returns.
     ///
     /// # Errors
     /// The write failed.

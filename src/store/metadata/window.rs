@@ -1,16 +1,18 @@
-//! Stores this node's timer for the downgrade window. That is the time after an upgrade in which the cluster version is not
-//! raised yet, so that nodes can still be downgraded.
+//! Stores this node's timer for the downgrade window. That is the time after an upgrade in which the cluster
+//! version is not raised yet, so that nodes can still be downgraded.
 //!
-//! At each start, this build stores the timer together with the node's count of starts. A build without the timer only
-//! increments the count. So if the count stored with the timer differs from the node's count, such a build has run since.
+//! At each start, this build stores the timer together with the node's count of starts. A build without the
+//! timer only increments the count. So if the count stored with the timer differs from the node's count, such
+//! a build has run since.
 
 use aspen_model::{ClusterVersion, WindowTimer};
 
 use super::{Metadata, MetadataError, WINDOW};
 
 impl Metadata {
-    /// The stored timer, which measures how long all members have supported the newest cluster version. It is reset to zero if
-    /// the last start on this directory did not store it, or if it was stored for another cluster version.
+    /// The stored timer, which measures how long all members have supported the newest cluster version. It is
+    /// reset to zero if the last start on this directory did not store it, or if it was stored for another
+    /// cluster version.
     pub fn window_timer(&self) -> WindowTimer {
         let known = self.lock();
         match &known.window {

@@ -54,16 +54,16 @@ pub(crate) struct FormerMember {
     pub(crate) removed_at: u64,
 }
 
-/// The row that marks a member as due to be removed. The row's key holds the member's node ID. Such rows exist only from cluster
-/// version 4 on.
+/// The row that marks a member as due to be removed. The row's key holds the member's node ID. Such rows
+/// exist only from cluster version 4 on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Departure {
     /// The node that replaces the member.
     pub(crate) successor: Option<NodeId>,
 }
 
-/// Returns an in-memory copy of `Table::Admissions` and `Table::Auth`, which holds the users, roles and clients. Both tables are
-/// small.
+/// Returns an in-memory copy of `Table::Admissions` and `Table::Auth`, which holds the users, roles and
+/// clients. Both tables are small.
 pub(crate) fn copy(tables: &Tables) -> Result<Tables, StateError> {
     let mut copy = TableWriter::default();
     for table in [Table::Admissions, Table::Auth] {
@@ -108,7 +108,8 @@ pub(crate) fn machine(tables: &Tables, public_key: &PublicKey) -> Result<Option<
 /// The key of the row with the cluster's version.
 pub(crate) const VERSION_KEY: &[u8] = &[VERSION];
 
-/// Reads the cluster version. It is `ClusterVersion::FIRST` until the version is first raised, which creates its row.
+/// Reads the cluster version. It is `ClusterVersion::FIRST` until the version is first raised, which creates
+/// its row.
 pub(crate) fn cluster_version(tables: &Tables) -> Result<ClusterVersion, StateError> {
     Ok(read::header(tables, Table::Admissions, VERSION_KEY)?.unwrap_or(ClusterVersion::FIRST))
 }
@@ -130,8 +131,8 @@ pub(crate) fn tickets(tables: &Tables) -> Result<Vec<(Vec<u8>, IssuedTicket)>, S
 
 /// The join tickets with which nodes can still join at `now_ms`, in milliseconds since the Unix epoch.
 ///
-/// This includes a used-up or expired ticket if a node has redeemed it and is not a member yet. That node can still complete its
-/// join, unless the ticket is revoked.
+/// This includes a used-up or expired ticket if a node has redeemed it and is not a member yet. That node can
+/// still complete its join, unless the ticket is revoked.
 pub(crate) fn outstanding(tables: &Tables, now_ms: u64) -> Result<Vec<OutstandingTicket>, StateError> {
     let joining = nodes(tables)?.into_iter().filter(|(_, node)| !node.is_member);
     let redeemed: Vec<SecretHash> = joining.filter_map(|(_, node)| node.ticket).collect();

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! There are at most `RECORDS_MAX_COUNT` rows. Once a record has the outcome of its operation, it is never overwritten.
+//! There are at most `RECORDS_MAX_COUNT` rows. Once a record has the outcome of its operation, it is never
+//! overwritten.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
@@ -16,10 +17,12 @@ use super::head;
 use super::table::Table;
 use super::tables::{RowBounds, TableWriter, Tables};
 
-/// The most audit records that are kept. Together they usually take one megabyte, and at most fifteen megabytes.
+/// The most audit records that are kept. Together they usually take one megabyte, and at most fifteen
+/// megabytes.
 pub(crate) const RECORDS_MAX_COUNT: u64 = 10_000;
 
-// The keys of the audit log's rows, which must stay stable. A record's key consists of `PREFIX`, the record's time and its ID.
+// The keys of the audit log's rows, which must stay stable. A record's key consists of `PREFIX`, the record's
+// time and its ID.
 const COUNT: &[u8] = b"audit";
 const PREFIX: &[u8] = b"audit/";
 const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"audit0"));
@@ -29,8 +32,9 @@ pub const SERIES_MAX_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Returns the record that `count` operations share, of which `first` and `last` are the usual records.
 ///
-/// It has the key of `first` and no outcome, so every release lets the next operation overwrite it. Its detail is
-/// `COUNT\tTIME_MS\tOUTCOME\tDETAIL`, with the fields of `last`, and must stay stable. No other detail has a tab.
+/// It has the key of `first` and no outcome, so every release lets the next operation overwrite it. Its
+/// detail is `COUNT\tTIME_MS\tOUTCOME\tDETAIL`, with the fields of `last`, and must stay stable. No other
+/// detail has a tab.
 pub fn series(first: &AuditRecord, last: &AuditRecord, count: u64) -> AuditRecord {
     let detail = format!("{count}\t{}\t{}\t{}", last.at_ms, last.outcome, last.detail);
     AuditRecord { detail, outcome: String::new(), ..first.clone() }
@@ -53,8 +57,8 @@ fn decode(key: &[u8], stored: &[u8]) -> Result<AuditRecord, StateError> {
     Ok(last_of_series(&record).unwrap_or(record))
 }
 
-/// Adds `record` to the audit log, and removes the oldest record if the log is full. An existing record with the same time and
-/// ID is overwritten only if it has no outcome yet.
+/// Adds `record` to the audit log, and removes the oldest record if the log is full. An existing record with
+/// the same time and ID is overwritten only if it has no outcome yet.
 pub(crate) fn add(tables: &mut TableWriter, record: &AuditRecord) -> Result<(), StateError> {
     let key = [PREFIX, &record.at_ms.to_be_bytes(), &record.id.to_be_bytes()].concat();
     match tables.get(Table::Meta, &key)? {

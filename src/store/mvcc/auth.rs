@@ -1,9 +1,10 @@
-//! The rows of `Table::Auth`: one for each user, role and client, and one for the secret that authenticates tokens.
+//! The rows of `Table::Auth`: one for each user, role and client, and one for the secret that authenticates
+//! tokens.
 //!
 //! # Invariants
 //!
-//! These rows are stored, so their encoding must stay compatible. Users and roles are etcd's protobuf messages, which only ever
-//! gain fields.
+//! These rows are stored, so their encoding must stay compatible. Users and roles are etcd's protobuf
+//! messages, which only ever gain fields.
 
 use std::ops::Bound;
 
@@ -18,7 +19,8 @@ use super::error::StateError;
 use super::table::Table;
 use super::tables::Tables;
 
-// The first byte of a row's key, which says whether the row is a user, a role or a client. These bytes must stay stable.
+// The first byte of a row's key, which says whether the row is a user, a role or a client. These bytes must
+// stay stable.
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 const CLIENT: u8 = b'c';
@@ -33,7 +35,8 @@ pub enum Access {
     Write,
 }
 
-/// A read-only view of the users, roles and clients as of one log index. Requests that are applied later do not change it.
+/// A read-only view of the users, roles and clients as of one log index. Requests that are applied later do
+/// not change it.
 #[derive(Clone)]
 pub struct AuthView(Tables);
 
@@ -74,7 +77,8 @@ impl AuthView {
         names(&self.0, ROLE)
     }
 
-    /// The secret with which nodes authenticate users' login tokens. There is none until authentication is first enabled.
+    /// The secret with which nodes authenticate users' login tokens. There is none until authentication is
+    /// first enabled.
     ///
     /// # Errors
     /// If the state is corrupt.
@@ -90,7 +94,8 @@ impl AuthView {
         user.roles.iter().any(|role| role == ROOT)
     }
 
-    /// Whether a user has `access` to all keys of a range. Several adjacent grants may cover the range together.
+    /// Whether a user has `access` to all keys of a range. Several adjacent grants may cover the range
+    /// together.
     ///
     /// # Errors
     /// If the state is corrupt.
@@ -144,11 +149,11 @@ fn ranges_for(permissions: &[Permission], access: Access) -> impl Iterator<Item 
     permissions.iter().filter(is_for).map(Permission::range)
 }
 
-/// Whether the `granted` ranges together cover all keys of `range`. If `range` is empty, only its start key must be covered,
-/// because a request for it reveals no other keys.
+/// Whether the `granted` ranges together cover all keys of `range`. If `range` is empty, only its start key
+/// must be covered, because a request for it reveals no other keys.
 pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
-    // A grant of all keys is treated as covering the empty key too. A request for the empty key thus passes this check, and is
-    // refused as invalid instead of as forbidden.
+    // A grant of all keys is treated as covering the empty key too. A request for the empty key thus passes
+    // this check, and is refused as invalid instead of as forbidden.
     if granted.contains(&KeyRange::all()) {
         return true;
     }
@@ -205,8 +210,8 @@ pub(crate) fn role_key(name: &str) -> Vec<u8> {
     [&[ROLE], name.as_bytes()].concat()
 }
 
-/// Splits a row's key into the kind of row (user, role or client) and the name. Returns `None` for the row with the secret that
-/// authenticates tokens.
+/// Splits a row's key into the kind of row (user, role or client) and the name. Returns `None` for the row
+/// with the secret that authenticates tokens.
 pub(crate) fn name_in(key: &[u8]) -> Option<(AuthNoun, String)> {
     let (kind, name) = key.split_first()?;
     let what = match *kind {
@@ -235,7 +240,8 @@ fn decode<M: Message + Default>(key: &[u8], sealed: &[u8]) -> Result<M, StateErr
     encoding::verify_and_decode_message(Table::Auth, key, sealed)
 }
 
-/// Returns the names of all users, all roles or all clients, sorted. `kind` selects which: it is the first byte of their row keys.
+/// Returns the names of all users, all roles or all clients, sorted. `kind` selects which: it is the first
+/// byte of their row keys.
 pub(crate) fn names(tables: &Tables, kind: u8) -> Result<Vec<String>, StateError> {
     let mut names = Vec::new();
     for row in tables.rows(Table::Auth, (Bound::Included(&[kind]), Bound::Excluded(&[kind + 1])))? {
@@ -262,7 +268,8 @@ fn all<M: Message + Default>(tables: &Tables, kind: u8) -> Result<Vec<M>, StateE
     rows.map(|row| row.and_then(|(key, sealed)| decode(&key, &sealed))).collect()
 }
 
-/// Verifies the checksum of a row in `Table::Auth`. If the row holds a user, role or client, also checks that it decodes.
+/// Verifies the checksum of a row in `Table::Auth`. If the row holds a user, role or client, also checks that
+/// it decodes.
 pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
     match key.first() {
         Some(&USER) => decode::<User>(key, sealed).map(drop),

@@ -1,15 +1,17 @@
 //! Verifies the rows of the state, for the background scrub and for the offline check.
 //!
-//! A row is intact if its checksum matches, its content decodes, a lookup by its key finds it, and the rows that it refers to
-//! exist. The lookup matters because a corrupt inner B-tree page can hide rows from lookups while a scan still finds them.
+//! A row is intact if its checksum matches, its content decodes, a lookup by its key finds it, and the rows
+//! that it refers to exist. The lookup matters because a corrupt inner B-tree page can hide rows from lookups
+//! while a scan still finds them.
 //!
-//! A corrupt inner page can also point a scan to the wrong page. The rows there are intact, but the right rows are skipped. To
-//! detect that, keys must ascend, and the number of rows must match the table's recorded count.
+//! A corrupt inner page can also point a scan to the wrong page. The rows there are intact, but the right
+//! rows are skipped. To detect that, keys must ascend, and the number of rows must match the table's recorded
+//! count.
 //!
 //! # Invariants
 //!
-//! Each live key and each uncompacted tombstone has a row in `Table::Changes` for its last change. The key's earlier changes
-//! have rows too, back to the compacted revision. A lease and its keys refer to each other.
+//! Each live key and each uncompacted tombstone has a row in `Table::Changes` for its last change. The key's
+//! earlier changes have rows too, back to the compacted revision. A lease and its keys refer to each other.
 
 use aspen_model::Revision;
 
@@ -59,8 +61,9 @@ impl RowOrder {
         Ok(())
     }
 
-    /// Checks that the scan has seen as many rows as the table's recorded count. `tables` must be the read view that the whole
-    /// scan has used. The check is skipped if that view has layers of changes in memory, or cannot read the disk.
+    /// Checks that the scan has seen as many rows as the table's recorded count. `tables` must be the read
+    /// view that the whole scan has used. The check is skipped if that view has layers of changes in memory,
+    /// or cannot read the disk.
     pub(crate) fn ensure_all(&self, tables: &Tables) -> Result<(), StateError> {
         let (table, found) = (self.table, self.rows);
         match tables.count_on_disk(table)? {
@@ -70,8 +73,9 @@ impl RowOrder {
     }
 }
 
-/// Verifies one row that a scan of `table` has returned. Depending on the table, it checks the row's checksum, its content, and
-/// the other rows that it refers to. It also checks that a lookup by `key` finds the same row.
+/// Verifies one row that a scan of `table` has returned. Depending on the table, it checks the row's
+/// checksum, its content, and the other rows that it refers to. It also checks that a lookup by `key` finds
+/// the same row.
 pub(crate) fn check_row(
     tables: &Tables,
     head: &Head,
@@ -162,8 +166,8 @@ fn check_versions(table: Table, row: &[u8], live: KeyMeta) -> Result<(), StateEr
     Err(StateError::malformed(table, row, reason))
 }
 
-/// Checks that `Table::Changes` has a row for the change of `key` that `at` identifies. The change must be a put if `is_put` is
-/// true, and a deletion otherwise.
+/// Checks that `Table::Changes` has a row for the change of `key` that `at` identifies. The change must be a
+/// put if `is_put` is true, and a deletion otherwise.
 fn ensure_change(tables: &Tables, key: &[u8], at: ChangeId, is_put: bool) -> Result<(), StateError> {
     match read::change(tables, key, at)? {
         (live, _) if live.is_some() == is_put => Ok(()),

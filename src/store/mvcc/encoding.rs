@@ -1,8 +1,9 @@
 //! How requests and stored values are encoded.
 //!
-//! The log holds a request as its protobuf message. Except in `Table::SessionOrder`, a stored value begins with a checksum over
-//! its table, its key and its content, so that a corrupt or misplaced value causes an error. The content is a postcard header
-//! followed by raw bytes, so large values need neither encoding nor copying.
+//! The log holds a request as its protobuf message. Except in `Table::SessionOrder`, a stored value begins
+//! with a checksum over its table, its key and its content, so that a corrupt or misplaced value causes an
+//! error. The content is a postcard header followed by raw bytes, so large values need neither encoding nor
+//! copying.
 //!
 //! # Invariants
 //!
@@ -35,7 +36,8 @@ pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
     encode_with(request, Trailer::default())
 }
 
-/// Encodes a request for the log, followed by its trailer: the fields that members add, such as the leader's time.
+/// Encodes a request for the log, followed by its trailer: the fields that members add, such as the leader's
+/// time.
 ///
 /// # Errors
 /// [`KvError::RequestTooLarge`].
@@ -53,8 +55,8 @@ pub fn encode_with(request: &Request, trailer: Trailer) -> Result<Proposal, KvEr
 ///
 /// # Errors
 ///
-/// If the request is malformed, or has fields or values that this build does not know. Unknown fields cannot be ignored, because
-/// newer members would apply them, and the replicas would diverge.
+/// If the request is malformed, or has fields or values that this build does not know. Unknown fields cannot
+/// be ignored, because newer members would apply them, and the replicas would diverge.
 pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeRequestError> {
     let bytes = proposal.0.len();
     let malformed = |error: prost::DecodeError| DecodeRequestError { bytes, reason: error.to_string() };
@@ -94,7 +96,8 @@ impl ChangeId {
         Self { revision: revision.next(), sub: 0 }
     }
 
-    /// Encodes this ID as a row key of [`Table::Changes`]. The keys sort in the order in which the changes were made.
+    /// Encodes this ID as a row key of [`Table::Changes`]. The keys sort in the order in which the changes
+    /// were made.
     pub(crate) fn to_key(self) -> [u8; Self::KEY_BYTES] {
         let mut key = [0; Self::KEY_BYTES];
         key[..8].copy_from_slice(&self.revision.0.to_be_bytes());
@@ -110,14 +113,16 @@ impl ChangeId {
     }
 }
 
-/// Values of at least this length count as large. A large value's length may also be stored in its key's row, so that a reader
-/// can learn the length without reading the page that holds the value.
+/// Values of at least this length count as large. A large value's length may also be stored in its key's row,
+/// so that a reader can learn the length without reading the page that holds the value.
 pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
 
-/// The metadata in a live key's row. The key's value is not here, but in the `Table::Changes` row that `changed` identifies.
+/// The metadata in a live key's row. The key's value is not here, but in the `Table::Changes` row that
+/// `changed` identifies.
 ///
-/// From cluster version 2 on, a put of a large value also stores the value's length after this metadata, as a postcard `u64`.
-/// That lets a reader compute a reply's size without reading the values. The length is optional, so any row may lack it.
+/// From cluster version 2 on, a put of a large value also stores the value's length after this metadata, as a
+/// postcard `u64`. That lets a reader compute a reply's size without reading the values. The length is
+/// optional, so any row may lack it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyMeta {
     pub(crate) create_revision: Revision,
@@ -126,8 +131,8 @@ pub(crate) struct KeyMeta {
     pub(crate) lease: u64,
 }
 
-/// The header of a row in `Table::Changes`, which describes one put or deletion of a key. The key's new value follows the
-/// header, and is read through [`super::value`].
+/// The header of a row in `Table::Changes`, which describes one put or deletion of a key. The key's new value
+/// follows the header, and is read through [`super::value`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredChangeHeader<'k>", into = "StoredChangeHeader<'k>")]
 pub(crate) struct ChangeHeader<'k> {
@@ -146,9 +151,9 @@ struct StoredChangeHeader<'k> {
     previous: Previous,
 }
 
-/// Whether a change deleted its key, or stored a plain or a compressed value. The order of the variants must stay stable. Older
-/// builds without compression decode this enum as an `Option`, which matches the first two variants. So they fail on
-/// `PutCompressed` instead of serving compressed bytes.
+/// Whether a change deleted its key, or stored a plain or a compressed value. The order of the variants must
+/// stay stable. Older builds without compression decode this enum as an `Option`, which matches the first two
+/// variants. So they fail on `PutCompressed` instead of serving compressed bytes.
 #[derive(Serialize, Deserialize)]
 enum Effect {
     Deleted,
@@ -193,7 +198,8 @@ pub(crate) enum Previous {
     Deleted(ChangeId),
 }
 
-/// Encodes a row's value as a checksum, the header and the raw bytes of `tail`. The checksum also covers the table and the key.
+/// Encodes a row's value as a checksum, the header and the raw bytes of `tail`. The checksum also covers the
+/// table and the key.
 pub(crate) fn encode_checksummed<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
     let header_bytes = postcard::experimental::serialized_size(header).expect(ENCODES);
     let sealed = Vec::with_capacity(CHECKSUM_BYTES + header_bytes + tail.len());
@@ -237,7 +243,8 @@ pub(crate) fn verify<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&
     }
 }
 
-/// Verifies a row's checksum. Rows of `Table::SessionOrder` always pass, because they are the only rows without a checksum.
+/// Verifies a row's checksum. Rows of `Table::SessionOrder` always pass, because they are the only rows
+/// without a checksum.
 pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), StateError> {
     match table {
         Table::SessionOrder => Ok(()),
@@ -245,8 +252,8 @@ pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), St
     }
 }
 
-/// Splits `content`, a stored value without its checksum, into its decoded header and the raw bytes after it. The caller must
-/// have verified the checksum.
+/// Splits `content`, a stored value without its checksum, into its decoded header and the raw bytes after it.
+/// The caller must have verified the checksum.
 pub(crate) fn open<'a, H: Deserialize<'a>>(
     table: Table,
     key: &[u8],

@@ -10,7 +10,8 @@ use crate::files::corruption::{FaultLocation, Kind, StorageFault, is_io_failure}
 use crate::files::db::checksummed_file::ChecksummedFile;
 use crate::files::format::packed::ExpandError;
 
-/// Why the state could not be read or written. Except for `NotInMemory` and `NotSpilled`, the node must then stop.
+/// Why the state could not be read or written. Except for `NotInMemory` and `NotSpilled`, the node must then
+/// stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// The storage engine failed.
@@ -72,10 +73,12 @@ pub enum StateError {
     /// A read would have to go to the disk, but its caller allowed only reads that do not block.
     #[error("the rows are not in memory")]
     NotInMemory,
-    /// A large write failed to move its changes from memory to a temporary file. The write must be applied again, entirely in memory.
+    /// A large write failed to move its changes from memory to a temporary file. The write must be applied
+    /// again, entirely in memory.
     #[error("a large write cannot use a temporary file: {0}")]
     NotSpilled(std::io::Error),
-    /// The cluster version is newer than this build supports, so the log may hold requests that this build cannot apply.
+    /// The cluster version is newer than this build supports, so the log may hold requests that this build
+    /// cannot apply.
     #[error(
         "the cluster is at version {version}, but this build supports only versions up to {supports}. No data was lost: install the version that the other members run, and the node continues where it stopped"
     )]
@@ -101,8 +104,8 @@ impl StateError {
         matches!(self, Self::Database(error) if is_io_failure(error))
     }
 
-    /// Replaces redb's `PreviousIo`, which says only that an earlier I/O operation failed, by the error of that operation on
-    /// `file`. Other errors are returned unchanged.
+    /// Replaces redb's `PreviousIo`, which says only that an earlier I/O operation failed, by the error of
+    /// that operation on `file`. Other errors are returned unchanged.
     pub(crate) fn with_cause(self, file: &ChecksummedFile) -> Self {
         match self {
             Self::Database(error) => Self::Database(Box::new(file.cause_of(*error))),
@@ -110,8 +113,8 @@ impl StateError {
         }
     }
 
-    /// Converts this error into a `StorageFault` for the state's database at `file`. Returns `None` if the error is not caused
-    /// by that file or its disk.
+    /// Converts this error into a `StorageFault` for the state's database at `file`. Returns `None` if the
+    /// error is not caused by that file or its disk.
     pub(crate) fn damage_in(&self, file: &Path) -> Option<StorageFault> {
         let (place, problem) = match self {
             Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory | Self::NotSpilled(_) => {
@@ -147,8 +150,8 @@ pub struct DecodeRequestError {
 }
 
 impl DecodeRequestError {
-    /// Creates the error for a request with a value that cannot be decompressed. `original_bytes` is the request's length before
-    /// compression.
+    /// Creates the error for a request with a value that cannot be decompressed. `original_bytes` is the
+    /// request's length before compression.
     pub(crate) fn of_value(original_bytes: u64, error: &ExpandError) -> Self {
         Self { bytes: usize::try_from(original_bytes).unwrap_or(usize::MAX), reason: error.to_string() }
     }

@@ -1,8 +1,9 @@
-//! The singleton rows of [`Table::Meta`]: revisions, session counters, the applied log position and the progress of restores.
+//! The singleton rows of [`Table::Meta`]: revisions, session counters, the applied log position and the
+//! progress of restores.
 //!
-//! The revisions and counters share one row, called the head. It is read once before a batch of log entries is applied, and
-//! written once afterwards. This batching does not affect the result: the tables end up the same however the entries are divided
-//! into batches.
+//! The revisions and counters share one row, called the head. It is read once before a batch of log entries
+//! is applied, and written once afterwards. This batching does not affect the result: the tables end up the
+//! same however the entries are divided into batches.
 
 use aspen_model::{BackupTotals, KvError, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
@@ -54,25 +55,28 @@ impl Default for Revisions {
     }
 }
 
-/// Counters for the table of client sessions. A session remembers the reply to its last write, so that a retry is not applied twice.
+/// Counters for the table of client sessions. A session remembers the reply to its last write, so that a
+/// retry is not applied twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionTotals {
     /// The number of stored sessions.
     pub(crate) count: u64,
     /// The total length of the sessions' encoded replies.
     pub(crate) reply_bytes: u64,
-    /// Sessions that began before this revision may have been evicted from the session table. Each write carries `since`, a
-    /// revision that its client saw before first sending it. If a write's session is unknown and its `since` is below this
-    /// revision, the write is refused, because it may already have been applied.
+    /// Sessions that began before this revision may have been evicted from the session table. Each write
+    /// carries `since`, a revision that its client saw before first sending it. If a write's session is
+    /// unknown and its `since` is below this revision, the write is refused, because it may already have been
+    /// applied.
     pub(crate) forgotten: Revision,
     /// The next value of the counter that orders sessions by their last use.
     pub(crate) next_stamp: u64,
-    /// No session has a stamp below this one. A stamp is the counter value that a session got at its last use. The search for
-    /// the least recently used session begins here, and so skips removed rows.
+    /// No session has a stamp below this one. A stamp is the counter value that a session got at its last
+    /// use. The search for the least recently used session begins here, and so skips removed rows.
     pub(crate) first_stamp: u64,
 }
 
-/// The store-wide revisions and counters, which are stored together in one row and are updated as requests are applied.
+/// The store-wide revisions and counters, which are stored together in one row and are updated as requests
+/// are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) revisions: Revisions,
@@ -87,7 +91,8 @@ pub(crate) struct Head {
 /// Whether authentication is on, and how often users and roles were changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthMark {
-    /// A counter that rises with each change to a user, role or client, and each time authentication is turned on or off.
+    /// A counter that rises with each change to a user, role or client, and each time authentication is
+    /// turned on or off.
     pub revision: u64,
     /// Whether authentication is on.
     pub is_enabled: bool,
@@ -129,17 +134,18 @@ pub(crate) struct Restored {
     pub(crate) revision: Revision,
 }
 
-/// The part of a running restore's state that concerns revision numbers and authentication. The leases, users, roles and clients
-/// that it has received are staged in other rows until it commits.
+/// The part of a running restore's state that concerns revision numbers and authentication. The leases,
+/// users, roles and clients that it has received are staged in other rows until it commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StagedCatalog {
-    /// Set if the restored keys will keep the revisions that they have in the backup. The value is this store's revision when
-    /// that was decided. The restore's commit is refused if the store's revision has changed since.
+    /// Set if the restored keys will keep the revisions that they have in the backup. The value is this
+    /// store's revision when that was decided. The restore's commit is refused if the store's revision has
+    /// changed since.
     pub(crate) keeps_after: Option<Revision>,
     /// Whether any restored key could not keep the `mod_revision` that it has in the backup.
     pub(crate) has_renumbered: bool,
-    /// The secret for authenticating tokens that takes effect when the restore commits. It is empty unless the restore turns
-    /// authentication on.
+    /// The secret for authenticating tokens that takes effect when the restore commits. It is empty unless
+    /// the restore turns authentication on.
     pub(crate) token_key: Bytes,
 }
 
@@ -149,20 +155,22 @@ pub(crate) struct RestoredCatalog {
     pub(crate) id: RestoreId,
     /// The report that was returned when the restore committed.
     pub(crate) report: RestoreReport,
-    /// The progress of the import from another store that this restore belongs to. It is set only if the restore was asked to
-    /// keep the source store's revision numbers.
+    /// The progress of the import from another store that this restore belongs to. It is set only if the
+    /// restore was asked to keep the source store's revision numbers.
     pub(crate) import: Option<Import>,
 }
 
 /// The progress of an import, which restores another store's keys and then copies its later changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Import {
-    /// The revision at which the import's initial restore committed. This store's history lacks any deletions that the source
-    /// store made in that revision.
+    /// The revision at which the import's initial restore committed. This store's history lacks any deletions
+    /// that the source store made in that revision.
     pub(crate) committed_at: Revision,
-    /// The number of import requests applied since the initial restore. Each one copies later changes of the source store.
+    /// The number of import requests applied since the initial restore. Each one copies later changes of the
+    /// source store.
     pub(crate) steps: u64,
-    /// The last imported revision of the source store, or `None` once this store's revision numbers have diverged from the source's.
+    /// The last imported revision of the source store, or `None` once this store's revision numbers have
+    /// diverged from the source's.
     pub(crate) kept_up_to: Option<Revision>,
 }
 
@@ -185,8 +193,8 @@ pub(crate) fn store_restored_catalog(tables: &mut TableWriter, restored: &Restor
     store(tables, RESTORED_CATALOG, &Some(restored));
 }
 
-/// Whether the last restore with a catalog was an import of another store's keys, and was committed at `revision`. If so, the
-/// history may lack some changes of that revision.
+/// Whether the last restore with a catalog was an import of another store's keys, and was committed at
+/// `revision`. If so, the history may lack some changes of that revision.
 pub(crate) fn is_imported_at(tables: &Tables, revision: Revision) -> Result<bool, StateError> {
     let import = load_restored_catalog(tables)?.and_then(|restored| restored.import);
     Ok(import.is_some_and(|import| import.committed_at == revision))
@@ -225,14 +233,14 @@ pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
     store(tables, APPLIED, &Some(applied));
 }
 
-/// Returns how far the deletion of compacted history has progressed. Every old version of a key that was overwritten by the
-/// returned change, or by an earlier one, is gone from the tables.
+/// Returns how far the deletion of compacted history has progressed. Every old version of a key that was
+/// overwritten by the returned change, or by an earlier one, is gone from the tables.
 pub(crate) fn load_purged(tables: &Tables) -> Result<Option<ChangeId>, StateError> {
     load(tables, PURGED)
 }
 
-/// Records how far the deletion of compacted history has progressed. Every old version of a key that was overwritten by the
-/// change `purged`, or by an earlier one, is gone from the tables.
+/// Records how far the deletion of compacted history has progressed. Every old version of a key that was
+/// overwritten by the change `purged`, or by an earlier one, is gone from the tables.
 pub(crate) fn store_purged(tables: &mut TableWriter, purged: ChangeId) {
     store(tables, PURGED, &Some(purged));
 }

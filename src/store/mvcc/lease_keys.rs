@@ -1,5 +1,5 @@
-//! Lists the keys of a lease, already encoded as the `keys` field of etcd's `LeaseTimeToLiveResponse`. A long list is thus in
-//! memory only once, not as both keys and encoded bytes.
+//! Lists the keys of a lease, already encoded as the `keys` field of etcd's `LeaseTimeToLiveResponse`. A long
+//! list is thus in memory only once, not as both keys and encoded bytes.
 
 use prost::encoding::{
     DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint,
@@ -13,12 +13,12 @@ use super::tables::Tables;
 /// The protobuf field number of `keys` in `LeaseTimeToLiveResponse`.
 const KEYS_FIELD: u32 = 5;
 
-/// Spare capacity in the buffer of encoded keys. The response's other fields and gRPC's message prefix are later inserted before
-/// the keys, and need this space.
+/// Spare capacity in the buffer of encoded keys. The response's other fields and gRPC's message prefix are
+/// later inserted before the keys, and need this space.
 const HEAD_MAX_BYTES: usize = 128;
 
-/// Encodes a lease's keys, in key order, as the protobuf field `keys` of `LeaseTimeToLiveResponse`. Returns `None` if the
-/// encoding would exceed `max_bytes`.
+/// Encodes a lease's keys, in key order, as the protobuf field `keys` of `LeaseTimeToLiveResponse`. Returns
+/// `None` if the encoding would exceed `max_bytes`.
 pub(crate) fn encode(tables: &Tables, id: u64, max_bytes: usize) -> Result<Option<Vec<u8>>, StateError> {
     // The keys are measured first, because a vector that grows would briefly hold them twice.
     let mut bytes = 0;
@@ -39,7 +39,8 @@ pub(crate) fn encode(tables: &Tables, id: u64, max_bytes: usize) -> Result<Optio
     Ok(Some(encoded))
 }
 
-/// Iterates over a lease's keys in `encoded`, which is either a complete protobuf `LeaseTimeToLiveResponse` or only its `keys` field.
+/// Iterates over a lease's keys in `encoded`, which is either a complete protobuf `LeaseTimeToLiveResponse`
+/// or only its `keys` field.
 ///
 /// # Panics
 ///

@@ -41,8 +41,8 @@ pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateErro
     read::header(tables, Table::Leases, &lease_key(id))
 }
 
-/// Calls `visit` for each key of a lease in key order, up to `max_count` keys and `max_bytes` of keys in total. Returns whether
-/// a limit left any keys unvisited.
+/// Calls `visit` for each key of a lease in key order, up to `max_count` keys and `max_bytes` of keys in
+/// total. Returns whether a limit left any keys unvisited.
 pub(crate) fn visit_keys_of_lease(
     tables: &Tables,
     id: u64,
@@ -66,8 +66,9 @@ pub(crate) fn visit_keys_of_lease(
     Ok(false)
 }
 
-/// Returns a few of a lease's keys, enough to tell in which of `ranges` the lease has keys. The starts and ends of `ranges`
-/// divide the key space into intervals. The result holds the lease's first key in each interval.
+/// Returns a few of a lease's keys, enough to tell in which of `ranges` the lease has keys. The starts and
+/// ends of `ranges` divide the key space into intervals. The result holds the lease's first key in each
+/// interval.
 pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
     let spans = ranges.iter().map(auth::span);
     let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();

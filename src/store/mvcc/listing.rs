@@ -1,7 +1,7 @@
 //! Reads the keys of a range in steps. Each step does a limited amount of work and uses limited memory.
 //!
-//! All steps read the keys as of the same point in the history of changes, so a reply of any size is consistent. Between steps,
-//! the read (a `Listing`) holds no lock and no view of the tables.
+//! All steps read the keys as of the same point in the history of changes, so a reply of any size is
+//! consistent. Between steps, the read (a `Listing`) holds no lock and no view of the tables.
 
 mod count;
 mod encoded;
@@ -27,8 +27,8 @@ use super::head::{Head, Revisions};
 use super::read::{self, ValueRow};
 use super::tables::Tables;
 
-/// The most rows (keys and their past changes) that one step of a range read scans. That takes a few milliseconds if they are
-/// cached, and seconds on a slow disk.
+/// The most rows (keys and their past changes) that one step of a range read scans. That takes a few
+/// milliseconds if they are cached, and seconds on a slow disk.
 pub(crate) const STEP_MAX_ROWS: usize = 8_192;
 
 /// The view of the state that one step of a range read uses.
@@ -45,8 +45,9 @@ impl<'t> Source<'t> {
         Self { tables, next: ChangeId::after(revisions.current), compacted: revisions.compacted, censuses }
     }
 
-    /// Returns the position in the history of changes at which `request` reads. That is just after the requested revision, or
-    /// after the newest change if no revision is requested. Fails if the revision is compacted or in the future.
+    /// Returns the position in the history of changes at which `request` reads. That is just after the
+    /// requested revision, or after the newest change if no revision is requested. Fails if the revision is
+    /// compacted or in the future.
     pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<ChangeId, KvError> {
         let (current, compacted) = (Revision(self.next.revision.0 - 1), self.compacted);
         let Some(requested) = request.at_revision() else { return Ok(self.next) };
@@ -54,8 +55,8 @@ impl<'t> Source<'t> {
     }
 }
 
-/// The remaining budget of one step of a range read: the bytes that it may return, and the rows that it may scan. All ranges of
-/// a request share one budget.
+/// The remaining budget of one step of a range read: the bytes that it may return, and the rows that it may
+/// scan. All ranges of a request share one budget.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     /// The bytes of keys and values that may still be returned, as [`read::cost`] counts them.
@@ -76,8 +77,8 @@ pub struct Listing {
     count: u64,
     more: bool,
     needs_bytes: Option<usize>,
-    /// The encoded length of the keys and values read so far. It is `Some` only in measuring mode, in which steps add up sizes
-    /// instead of returning keys.
+    /// The encoded length of the keys and values read so far. It is `Some` only in measuring mode, in which
+    /// steps add up sizes instead of returning keys.
     measured_bytes: Option<usize>,
     measured_memory_bytes: usize,
 }
@@ -93,12 +94,14 @@ enum Phase {
     Keys(Scan),
     Sorted(Box<Sort>),
     Counting(Count),
-    /// Another node reads the range for this node. This listing reads nothing, and only reflects that node's progress.
+    /// Another node reads the range for this node. This listing reads nothing, and only reflects that node's
+    /// progress.
     Mirrored,
     Done,
 }
 
-/// The progress of a range read that one node runs on behalf of another. It is sent between nodes, so its encoding must stay stable.
+/// The progress of a range read that one node runs on behalf of another. It is sent between nodes, so its
+/// encoding must stay stable.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ListingProgress {
     is_done: bool,
@@ -109,8 +112,8 @@ pub struct ListingProgress {
 }
 
 impl Listing {
-    /// Creates a listing of the requested range as it was just before the change `before`. The listing's count also includes the
-    /// keys beyond the request's limit.
+    /// Creates a listing of the requested range as it was just before the change `before`. The listing's
+    /// count also includes the keys beyond the request's limit.
     pub(crate) fn new(request: RangeRequest, before: ChangeId) -> Self {
         let scan = Scan::new(request.range(), before);
         let phase = match Order::of(&request) {
@@ -133,15 +136,16 @@ impl Listing {
         }
     }
 
-    /// Creates a listing of one page of at most `RANGE_MAX_KEYS` keys, for Aspen's own API rather than etcd's. It does not scan
-    /// beyond the page just to count keys, so the count may be 0 except on the last page.
+    /// Creates a listing of one page of at most `RANGE_MAX_KEYS` keys, for Aspen's own API rather than
+    /// etcd's. It does not scan beyond the page just to count keys, so the count may be 0 except on the last
+    /// page.
     pub(crate) fn page(request: RangeRequest, before: ChangeId) -> Self {
         let listing = Self::new(request, before);
         Self { keys_left: listing.keys_left.min(limits::RANGE_MAX_KEYS), counts_all: false, ..listing }
     }
 
-    /// Returns a listing of the same range that begins again at the first key. The range's bounds are copied, so that the new
-    /// listing does not keep the original request, which may be large, in memory.
+    /// Returns a listing of the same range that begins again at the first key. The range's bounds are copied,
+    /// so that the new listing does not keep the original request, which may be large, in memory.
     pub(crate) fn restarted(&self) -> Self {
         let [key, range_end] =
             [&self.request.key, &self.request.range_end].map(|key| Bytes::copy_from_slice(key));
@@ -150,7 +154,8 @@ impl Listing {
         Self { needs_bytes: self.needs_bytes, ..restarted(request, self.before) }
     }
 
-    /// Builds a listing that reflects the `progress` of a range read on another node. It reads no keys itself.
+    /// Builds a listing that reflects the `progress` of a range read on another node. It reads no keys
+    /// itself.
     pub fn mirror(progress: ListingProgress) -> Self {
         let ListingProgress { is_done, more, count, needs_bytes, measured_bytes } = progress;
         Self {
@@ -174,8 +179,8 @@ impl Listing {
         }
     }
 
-    /// The oldest revision that this listing needs. Until the listing ends, the store may be compacted up to this revision, but
-    /// not beyond it.
+    /// The oldest revision that this listing needs. Until the listing ends, the store may be compacted up to
+    /// this revision, but not beyond it.
     pub(crate) fn oldest_revision(&self) -> Revision {
         Revision(self.before.revision.0 - 1)
     }
@@ -189,18 +194,20 @@ impl Listing {
         self.more
     }
 
-    /// The number of keys in the range, ignoring the request's limit and revision filters. Valid only once the listing is done.
-    /// For a page that leaves out further keys, it may be 0.
+    /// The number of keys in the range, ignoring the request's limit and revision filters. Valid only once
+    /// the listing is done. For a page that leaves out further keys, it may be 0.
     pub fn count(&self) -> i64 {
         self.count.cast_signed()
     }
 
-    /// If the last step stopped because the next key and value did not fit into its byte budget, returns how many bytes they need.
+    /// If the last step stopped because the next key and value did not fit into its byte budget, returns how
+    /// many bytes they need.
     pub fn needs_bytes(&self) -> Option<usize> {
         self.needs_bytes
     }
 
-    /// Whether the request sorts its keys, and the sort is paused until [`Self::grant_sort_memory`] gives it more memory.
+    /// Whether the request sorts its keys, and the sort is paused until [`Self::grant_sort_memory`] gives it
+    /// more memory.
     pub fn needs_sort_memory(&self) -> bool {
         matches!(&self.phase, Phase::Sorted(sort) if sort.needs_memory())
     }
@@ -212,14 +219,14 @@ impl Listing {
         }
     }
 
-    /// Makes all further steps add up the size of their keys and values, instead of returning them. Most large values can be
-    /// measured without being read.
+    /// Makes all further steps add up the size of their keys and values, instead of returning them. Most
+    /// large values can be measured without being read.
     pub fn begin_measuring(&mut self) {
         self.measured_bytes = Some(0);
     }
 
-    /// The bytes that the keys and values measured so far would take when encoded as a repeated protobuf field of `KeyValue`s.
-    /// The field's number must be below 16.
+    /// The bytes that the keys and values measured so far would take when encoded as a repeated protobuf
+    /// field of `KeyValue`s. The field's number must be below 16.
     pub fn measured_bytes(&self) -> usize {
         self.measured_bytes.unwrap_or(0)
     }
@@ -234,7 +241,8 @@ impl Listing {
         (self.phase, self.more, self.count) = (Phase::Done, true, 0);
     }
 
-    /// Adds the next keys to `kvs`, until the listing is done or `allowance`, the step's budget of bytes and rows, is used up.
+    /// Adds the next keys to `kvs`, until the listing is done or `allowance`, the step's budget of bytes and
+    /// rows, is used up.
     pub(crate) fn step(
         &mut self,
         source: &Source<'_>,
@@ -283,8 +291,9 @@ impl Listing {
         }
     }
 
-    /// Adds keys to `output` in ascending key order, until the range ends, the request's limit is reached, or the step's budget
-    /// runs out. Returns the listing's next phase, and whether that phase may start within the same step.
+    /// Adds keys to `output` in ascending key order, until the range ends, the request's limit is reached, or
+    /// the step's budget runs out. Returns the listing's next phase, and whether that phase may start within
+    /// the same step.
     fn list(
         &mut self,
         mut scan: Scan,
@@ -347,8 +356,8 @@ impl Listing {
         Ok((Phase::Done, false))
     }
 
-    /// Adds a key and its value to `output` if they fit into `bytes_left`, and returns whether they did. A compressed value
-    /// counts with its uncompressed length, and is decompressed only if it fits.
+    /// Adds a key and its value to `output` if they fit into `bytes_left`, and returns whether they did. A
+    /// compressed value counts with its uncompressed length, and is decompressed only if it fits.
     fn take(
         &mut self,
         tables: &Tables,
@@ -381,8 +390,8 @@ impl Listing {
         Ok(true)
     }
 
-    /// Adds the size of a key and its value to the measured totals, without decompressing the value. If `bytes_left` is already
-    /// 0, adds nothing and returns false.
+    /// Adds the size of a key and its value to the measured totals, without decompressing the value. If
+    /// `bytes_left` is already 0, adds nothing and returns false.
     fn measure(
         &mut self,
         tables: &Tables,
@@ -421,9 +430,9 @@ pub(crate) fn is_within(request: &RangeRequest, live: &KeyMeta) -> bool {
         && is_within(live.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Reads one page of a range in a single call, and returns it with the store's current revision. The page ends at
-/// [`limits::RANGE_MAX_KEYS`] keys or [`limits::RANGE_MAX_BYTES`]. Its first key is included even if that key alone exceeds the
-/// byte limit.
+/// Reads one page of a range in a single call, and returns it with the store's current revision. The page
+/// ends at [`limits::RANGE_MAX_KEYS`] keys or [`limits::RANGE_MAX_BYTES`]. Its first key is included even if
+/// that key alone exceeds the byte limit.
 pub(crate) fn read(
     tables: &Tables,
     request: &RangeRequest,

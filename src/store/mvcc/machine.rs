@@ -4,25 +4,26 @@ use aspen_model::{Admission, MachineRecord, MachineRecords, NodeId, PublicKey, a
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The record of a current or former member's machine, which is identified by its public key. It is stored, and must stay
-/// stable. Clusters below version 4 have no such rows.
+/// The record of a current or former member's machine, which is identified by its public key. It is stored,
+/// and must stay stable. Clusters below version 4 have no such rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// The machine's node ID when this row was recorded.
     pub node_id: NodeId,
     /// The machine's name, or empty if it is unknown.
     pub name: String,
-    /// The host or public key that identifies this machine in a configured member list. If this is `None`, the machine is never
-    /// removed for being absent from such a list.
+    /// The host or public key that identifies this machine in a configured member list. If this is `None`,
+    /// the machine is never removed for being absent from such a list.
     pub entry: Option<String>,
-    /// Whether the leader has removed `node_id` automatically, or has begun to. If so, the machine may rejoin with the same
-    /// public key. After any other kind of removal, that key is refused.
+    /// Whether the leader has removed `node_id` automatically, or has begun to. If so, the machine may rejoin
+    /// with the same public key. After any other kind of removal, that key is refused.
     pub is_released: bool,
-    /// Set if the machine has asked to be removed, so that it can rejoin under a new node ID. It is `Some(true)` if the machine
-    /// is to rejoin as a voter.
+    /// Set if the machine has asked to be removed, so that it can rejoin under a new node ID. It is
+    /// `Some(true)` if the machine is to rejoin as a voter.
     pub returns_to_vote: Option<bool>,
-    /// The recent times at which this machine was healed, oldest first. To heal a machine is to remove it so that it can rejoin
-    /// under a new node ID. The times are in milliseconds since 1970, by the leader's clock.
+    /// The recent times at which this machine was healed, oldest first. To heal a machine is to remove it so
+    /// that it can rejoin under a new node ID. The times are in milliseconds since 1970, by the leader's
+    /// clock.
     pub healed_at_ms: Vec<u64>,
 }
 

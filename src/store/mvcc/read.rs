@@ -1,7 +1,7 @@
 //! Reads the rows of single keys and of single changes.
 //!
-//! A key's row names the change that last set the key, and that change's row holds the value. [`super::listing`] uses these
-//! functions to read ranges and older revisions.
+//! A key's row names the change that last set the key, and that change's row holds the value.
+//! [`super::listing`] uses these functions to read ranges and older revisions.
 
 use std::cell::OnceCell;
 
@@ -15,9 +15,9 @@ use super::table::Table;
 use super::tables::{Slice, Tables};
 use super::value::{StoredValue, open_change, original_row_bytes};
 
-/// The most bytes by which decompression may grow a value inside an async task. A value that grows more is decompressed on a
-/// blocking thread. The limit is low because even a short transaction can compare, and so decompress, one value thousands of
-/// times.
+/// The most bytes by which decompression may grow a value inside an async task. A value that grows more is
+/// decompressed on a blocking thread. The limit is low because even a short transaction can compare, and so
+/// decompress, one value thousands of times.
 const GROWTH_IN_TASK_MAX_BYTES: usize = 16 * 1024;
 
 /// Verifies a row and decodes its header. Returns `None` if the row does not exist.
@@ -35,13 +35,14 @@ pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<KeyMeta>, State
     header(tables, Table::Keys, key)
 }
 
-/// Reads the value of the version of `key` that `live` describes, which may be the current version or an older one.
+/// Reads the value of the version of `key` that `live` describes, which may be the current version or an
+/// older one.
 pub(crate) fn value(tables: &Tables, key: &[u8], live: &KeyMeta) -> Result<Bytes, StateError> {
     ValueRow::find(tables, key, live)?.open(key, live)
 }
 
-/// Returns the length of a key's value, as recorded in the key's row. Returns `None` if the row records no length, or if `live`
-/// no longer describes the key's current version.
+/// Returns the length of a key's value, as recorded in the key's row. Returns `None` if the row records no
+/// length, or if `live` no longer describes the key's current version.
 pub(crate) fn stored_value_length(
     tables: &Tables,
     key: &[u8],
@@ -52,14 +53,15 @@ pub(crate) fn stored_value_length(
     Ok(length.filter(|_| newest == *live))
 }
 
-/// Verifies and decodes a key's row. Returns the key's metadata, and the value's length if the row records it.
+/// Verifies and decodes a key's row. Returns the key's metadata, and the value's length if the row records
+/// it.
 pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option<usize>), StateError> {
     let (live, length) = encoding::verify_and_decode(Table::Keys, key, sealed)?;
     Ok((live, if length.is_empty() { None } else { Some(encoding::open(Table::Keys, key, length)?.0) }))
 }
 
-/// A row of `Table::Changes` that holds a key's value, and has not been verified yet. The caller can get the row's size from
-/// `bytes` without verifying its checksum or copying its value.
+/// A row of `Table::Changes` that holds a key's value, and has not been verified yet. The caller can get the
+/// row's size from `bytes` without verifying its checksum or copying its value.
 pub(crate) struct ValueRow {
     sealed: Slice,
     /// Caches the result of [`Self::bytes`], because computing it decodes the row's header.
@@ -81,8 +83,8 @@ impl ValueRow {
         Ok(row)
     }
 
-    /// Like [`Self::find`], but with a reusable `buffer` for joining a row that is stored in two parts; see [`Tables::get_in`].
-    /// Unlike `find`, it does not enforce `GROWTH_IN_TASK_MAX_BYTES`.
+    /// Like [`Self::find`], but with a reusable `buffer` for joining a row that is stored in two parts; see
+    /// [`Tables::get_in`]. Unlike `find`, it does not enforce `GROWTH_IN_TASK_MAX_BYTES`.
     pub(crate) fn find_in(
         buffer: &mut BytesMut,
         tables: &Tables,
@@ -93,7 +95,8 @@ impl ValueRow {
         Ok(Self { sealed: sealed.ok_or_else(|| broken(key, live.changed))?, original_bytes: OnceCell::new() })
     }
 
-    /// The row's length with its value uncompressed. That is a little more than the key and the value together.
+    /// The row's length with its value uncompressed. That is a little more than the key and the value
+    /// together.
     pub(crate) fn bytes(&self) -> usize {
         *self.original_bytes.get_or_init(|| original_row_bytes(&self.sealed))
     }
@@ -102,7 +105,8 @@ impl ValueRow {
         self.verify(key, live)?.to_bytes(&self.sealed)
     }
 
-    /// Verifies the row's checksum and that it belongs to this version of the key. Returns the value without copying it.
+    /// Verifies the row's checksum and that it belongs to this version of the key. Returns the value without
+    /// copying it.
     pub(crate) fn verify(&self, key: &[u8], live: &KeyMeta) -> Result<StoredValue<'_>, StateError> {
         let change = live.changed.to_key();
         let (changed, value) = open_change(&change, &self.sealed)?;
@@ -113,8 +117,8 @@ impl ValueRow {
     }
 }
 
-/// Reads the change `at` of a key. Returns the key's metadata after that change (`None` for a deletion), and a reference to the
-/// key's previous change.
+/// Reads the change `at` of a key. Returns the key's metadata after that change (`None` for a deletion), and
+/// a reference to the key's previous change.
 pub(crate) fn change(
     tables: &Tables,
     key: &[u8],
@@ -153,7 +157,8 @@ pub(crate) fn visit_live<E: From<StateError>>(
     Ok(())
 }
 
-/// The bytes that a key and its value count towards a reply's size limits: their lengths plus a fixed overhead.
+/// The bytes that a key and its value count towards a reply's size limits: their lengths plus a fixed
+/// overhead.
 pub(crate) fn cost(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES
 }

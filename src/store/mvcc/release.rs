@@ -1,9 +1,9 @@
-//! Records that the leader has removed a member automatically. These records are used below cluster version 4, where machines
-//! have no rows of their own.
+//! Records that the leader has removed a member automatically. These records are used below cluster version
+//! 4, where machines have no rows of their own.
 //!
-//! A record is stored as a join ticket with no uses left. All versions of Aspen apply such a ticket alike, and none lists or
-//! redeems it. A real ticket is identified by the hash of its secret. A record has these bytes in place of that hash, and no
-//! known secret hashes to them:
+//! A record is stored as a join ticket with no uses left. All versions of Aspen apply such a ticket alike,
+//! and none lists or redeems it. A real ticket is identified by the hash of its secret. A record has these
+//! bytes in place of that hash, and no known secret hashes to them:
 //!
 //! ```text
 //! 00 00 00 00 00 00 00 03   the node ID. These bytes are the ticket's ID, so one revocation ends all its records
@@ -26,22 +26,24 @@ use super::tables::Tables;
 
 const TAG: &[u8; 7] = b"release";
 
-/// How long the cluster remembers that it removed a machine automatically. During this time the machine may rejoin with its old
-/// public key. The time is long enough to repair a disk, and spans several downgrade windows. (A downgrade window is the time
-/// after an upgrade in which the cluster keeps its old version.)
+/// How long the cluster remembers that it removed a machine automatically. During this time the machine may
+/// rejoin with its old public key. The time is long enough to repair a disk, and spans several downgrade
+/// windows. (A downgrade window is the time after an upgrade in which the cluster keeps its old version.)
 const RELEASE_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// The most records of automatic removals that are kept. Each record is stored as a join ticket, and the cluster holds only a
-/// limited number of tickets. Without this limit, a machine that loses its key at each boot would use them all up.
+/// The most records of automatic removals that are kept. Each record is stored as a join ticket, and the
+/// cluster holds only a limited number of tickets. Without this limit, a machine that loses its key at each
+/// boot would use them all up.
 pub const RELEASES_MAX_COUNT: usize = 256;
 
-/// The record that the leader has removed a node ID automatically. The machine may rejoin with the same public key.
+/// The record that the leader has removed a node ID automatically. The machine may rejoin with the same
+/// public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AutomaticRemoval {
     /// The removed ID.
     pub node_id: NodeId,
-    /// Set if the machine asked to be removed so that it can rejoin, and `Some(true)` if it is to rejoin as a voter. See
-    /// [`Machine::returns_to_vote`].
+    /// Set if the machine asked to be removed so that it can rejoin, and `Some(true)` if it is to rejoin as a
+    /// voter. See [`Machine::returns_to_vote`].
     pub returns_to_vote: Option<bool>,
     /// When the removal was recorded, in milliseconds since 1970 by the leader's clock.
     pub at_ms: u64,
@@ -117,8 +119,8 @@ pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<AutomaticRemoval>,
     Ok(releases)
 }
 
-/// Looks up the machine with the public key `key`. If the machine has no row of its own, the result is built from its last
-/// automatic removal in `releases`.
+/// Looks up the machine with the public key `key`. If the machine has no row of its own, the result is built
+/// from its last automatic removal in `releases`.
 pub(crate) fn machine(
     tables: &Tables,
     releases: &[AutomaticRemoval],
@@ -128,8 +130,8 @@ pub(crate) fn machine(
     Ok(admissions::machine(tables, key)?.or_else(|| last().map(AutomaticRemoval::machine)))
 }
 
-/// Returns the machines whose last node ID the leader has removed automatically, or has begun to remove. Both current and former
-/// members are considered.
+/// Returns the machines whose last node ID the leader has removed automatically, or has begun to remove. Both
+/// current and former members are considered.
 pub(crate) fn released_machines(tables: &Tables, now_ms: u64) -> Result<Vec<Machine>, StateError> {
     let releases = all(tables, now_ms)?;
     let former = admissions::former_members(tables)?.into_iter().map(|(key, former)| (former.node_id, key));

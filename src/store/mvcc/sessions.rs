@@ -1,5 +1,5 @@
-//! The stored rows of client sessions. A session remembers the reply to its last write, so that a retry of that write is not
-//! applied again.
+//! The stored rows of client sessions. A session remembers the reply to its last write, so that a retry of
+//! that write is not applied again.
 
 use aspen_model::KvError;
 use aspen_model::{Reply, Revision};

@@ -7,33 +7,37 @@
 pub enum Table {
     /// Live keys: key -> its revisions, version and lease. Rows live until the key is deleted.
     Keys = 0,
-    /// Deleted keys: key -> the change that deleted it. A row is kept until that change is compacted, or the key is created again.
+    /// Deleted keys: key -> the change that deleted it. A row is kept until that change is compacted, or the
+    /// key is created again.
     Tombstones = 1,
-    /// Changes of keys: revision and position within that revision -> the key, its new metadata and value, and its previous
-    /// change. A row is kept until a later change of the same key is compacted. A deletion's row is kept until the deletion
-    /// itself is compacted.
+    /// Changes of keys: revision and position within that revision -> the key, its new metadata and value,
+    /// and its previous change. A row is kept until a later change of the same key is compacted. A deletion's
+    /// row is kept until the deletion itself is compacted.
     Changes = 2,
-    /// Client sessions: session ID -> the sequence number and the reply of its last write. A row is kept until its session is evicted.
+    /// Client sessions: session ID -> the sequence number and the reply of its last write. A row is kept
+    /// until its session is evicted.
     Sessions = 3,
-    /// Sessions in the order of their last use: a counter value assigned at that use -> session ID. One row for each session.
+    /// Sessions in the order of their last use: a counter value assigned at that use -> session ID. One row
+    /// for each session.
     SessionOrder = 4,
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
-    /// Miscellaneous single values, such as the current revision and counters: name -> value. Most of them live as long as the
-    /// state. The audit log and the times of revisions are kept here too.
+    /// Miscellaneous single values, such as the current revision and counters: name -> value. Most of them
+    /// live as long as the state. The audit log and the times of revisions are kept here too.
     Meta = 6,
     /// The rows of a restore in progress that will replace [`Self::Keys`].
     StagedKeys = 7,
     /// The rows of a restore in progress that will replace [`Self::Changes`].
     StagedChanges = 8,
-    /// Who may join the cluster: join tickets, admitted nodes, and the public keys of removed nodes. The table also holds
-    /// pending removals, machine records and the cluster version.
+    /// Who may join the cluster: join tickets, admitted nodes, and the public keys of removed nodes. The
+    /// table also holds pending removals, machine records and the cluster version.
     ///
-    /// A ticket's row is kept until the cluster forgets the ticket, and a node's row until the node is removed. A removed node's
-    /// public key then has a row until that key belongs to a member again. Only the newest `FORMER_MEMBERS_MAX_COUNT` such rows
-    /// are kept.
+    /// A ticket's row is kept until the cluster forgets the ticket, and a node's row until the node is
+    /// removed. A removed node's public key then has a row until that key belongs to a member again. Only the
+    /// newest `FORMER_MEMBERS_MAX_COUNT` such rows are kept.
     Admissions = 9,
-    /// An index of keys by lease: lease ID and key -> nothing. One row for each live key that is attached to a lease.
+    /// An index of keys by lease: lease ID and key -> nothing. One row for each live key that is attached to
+    /// a lease.
     LeaseKeys = 10,
     /// The rows of a restore in progress that will replace [`Self::Leases`].
     StagedLeases = 11,
@@ -65,8 +69,8 @@ impl Table {
         Self::Auth,
     ];
 
-    /// The table whose number goes into the checksums of this table's rows. That is normally this table itself. For a table that
-    /// stages the rows of a restore, it is the table that those rows will replace.
+    /// The table whose number goes into the checksums of this table's rows. That is normally this table
+    /// itself. For a table that stages the rows of a restore, it is the table that those rows will replace.
     pub(crate) const fn sealed_for(self) -> Self {
         match self {
             Self::StagedKeys => Self::Keys,

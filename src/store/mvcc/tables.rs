@@ -1,12 +1,13 @@
 //! The tables of the state, each a sorted map from byte keys to byte values.
 //!
-//! Requests first write their changes to memory, into layers that lie above the tables on disk. From time to time a checkpoint
-//! writes all changes up to some request to disk, in one transaction. A reader holds a view, which shows the tables as they were
-//! after one request, whatever is written later. If a request's changes are too large for memory, the excess goes into a
-//! temporary file (`spill`).
+//! Requests first write their changes to memory, into layers that lie above the tables on disk. From time to
+//! time a checkpoint writes all changes up to some request to disk, in one transaction. A reader holds a
+//! view, which shows the tables as they were after one request, whatever is written later. If a request's
+//! changes are too large for memory, the excess goes into a temporary file (`spill`).
 //!
 //! # Invariants
-//! - No reader holds a lock while it waits for the disk, and a scan holds one only while it copies a few dozen rows.
+//! - No reader holds a lock while it waits for the disk, and a scan holds one only while it copies a few
+//!   dozen rows.
 //! - Each checkpoint holds all changes up to one request, and none of later requests.
 
 use std::cmp::Ordering;
@@ -56,8 +57,9 @@ pub(crate) enum Slice {
 }
 
 impl Slice {
-    /// Converts `part`, a subslice of these bytes, to `Bytes`. The result shares their memory if it can. `part` is copied only
-    /// if sharing would keep a database page, or a much longer row read from disk, in memory.
+    /// Converts `part`, a subslice of these bytes, to `Bytes`. The result shares their memory if it can.
+    /// `part` is copied only if sharing would keep a database page, or a much longer row read from disk, in
+    /// memory.
     pub(crate) fn part(&self, part: &[u8]) -> Bytes {
         match self {
             Self::Memory(bytes) => bytes.slice_ref(part),
@@ -78,26 +80,30 @@ impl Deref for Slice {
     }
 }
 
-/// A read-only view of the tables as they were after one request. Later writes do not affect it or its clones.
+/// A read-only view of the tables as they were after one request. Later writes do not affect it or its
+/// clones.
 #[derive(Clone)]
 pub(crate) struct Tables {
     /// The number of the last write that this view sees. Writes are numbered from when the store was opened.
     at: u64,
-    /// The in-memory layers of changed rows, the newest first. A read checks them in this order, and then the tables on disk.
+    /// The in-memory layers of changed rows, the newest first. A read checks them in this order, and then the
+    /// tables on disk.
     layers: Arc<[StackedLayer]>,
     disk: OnDisk,
 }
 
-/// One in-memory layer of changed rows. A read that does not find its row here continues in the older layers, and then on disk.
-/// `below` says in which table it continues, because a restore can replace one table by another.
+/// One in-memory layer of changed rows. A read that does not find its row here continues in the older layers,
+/// and then on disk. `below` says in which table it continues, because a restore can replace one table by
+/// another.
 #[derive(Clone)]
 pub(crate) struct StackedLayer {
     layer: Arc<Layer>,
-    /// Changes that were moved to a temporary file because they were too large for memory. They all come from the first write in
-    /// this layer, so they are older than the changes in `layer`.
+    /// Changes that were moved to a temporary file because they were too large for memory. They all come from
+    /// the first write in this layer, so they are older than the changes in `layer`.
     spilled: Option<Spilled>,
     below: Below,
-    /// Whether a checkpoint has already written this layer to disk. If so, the layer stays in memory only as a read cache.
+    /// Whether a checkpoint has already written this layer to disk. If so, the layer stays in memory only as
+    /// a read cache.
     is_saved: bool,
     /// Whether a single batch of log entries has made this layer far larger than usual.
     is_oversized: bool,
@@ -109,8 +115,8 @@ impl StackedLayer {
         self.layer.bytes() + self.spilled.as_ref().map_or(0, |spilled| spilled.file.cache_bytes)
     }
 
-    /// Calls `visit`, in key order, for each change of `table` that this layer has moved to its temporary file. A removed row is
-    /// passed as `None`.
+    /// Calls `visit`, in key order, for each change of `table` that this layer has moved to its temporary
+    /// file. A removed row is passed as `None`.
     fn visit_spilled<E: From<StateError>>(
         &self,
         table: Table,
@@ -126,9 +132,9 @@ impl StackedLayer {
     }
 }
 
-/// Says where a read continues if a row is not in a layer of changes. For each table, it names the table to read in the older
-/// layers and on disk. That is normally the same table. After a restore it may be the staging table that replaced the table, or
-/// `None` if the table was emptied.
+/// Says where a read continues if a row is not in a layer of changes. For each table, it names the table to
+/// read in the older layers and on disk. That is normally the same table. After a restore it may be the
+/// staging table that replaced the table, or `None` if the table was emptied.
 type Below = [Option<Table>; Table::COUNT];
 
 const SAME_BELOW: Below = {
@@ -167,15 +173,16 @@ impl Tables {
         Self { at: self.at, layers: self.layers.clone(), disk }
     }
 
-    /// Returns this view without its read cache. That cache is the layer of changes that stays in memory after a checkpoint has
-    /// written it to disk.
+    /// Returns this view without its read cache. That cache is the layer of changes that stays in memory
+    /// after a checkpoint has written it to disk.
     pub(crate) fn without_cache(self) -> Self {
         let layers = self.layers.iter().filter(|stacked| !stacked.is_saved).cloned().collect();
         Self { layers, ..self }
     }
 
-    /// Lists the memory that this view keeps alive, as pairs of address and size. There is one pair for each layer of changes,
-    /// and one for each temporary file's cache. Views that share an allocation report the same address for it.
+    /// Lists the memory that this view keeps alive, as pairs of address and size. There is one pair for each
+    /// layer of changes, and one for each temporary file's cache. Views that share an allocation report the
+    /// same address for it.
     pub(crate) fn allocations(&self) -> impl Iterator<Item = (usize, usize)> {
         let layers =
             self.layers.iter().map(|stacked| (Arc::as_ptr(&stacked.layer).addr(), stacked.layer.bytes()));
@@ -183,13 +190,14 @@ impl Tables {
         layers.chain(files.map(|file| (Arc::as_ptr(file).addr(), file.cache_bytes)))
     }
 
-    /// Whether reads through this view may block on the disk. It is false for a view from `in_memory`, unless there are no
-    /// tables on disk.
+    /// Whether reads through this view may block on the disk. It is false for a view from `in_memory`, unless
+    /// there are no tables on disk.
     pub(crate) fn has_disk(&self) -> bool {
         !matches!(self.disk, OnDisk::OutOfReach)
     }
 
-    /// Returns the tables in the temporary file that holds a large write's changes. Fails if this view must not wait for the disk.
+    /// Returns the tables in the temporary file that holds a large write's changes. Fails if this view must
+    /// not wait for the disk.
     fn reach<'s>(&self, spilled: &'s Spilled) -> Result<&'s DiskTables, StateError> {
         if self.has_disk() { Ok(&spilled.tables) } else { Err(StateError::NotInMemory) }
     }
@@ -250,7 +258,8 @@ impl Tables {
         self.rows(table, (Bound::Unbounded, Bound::Unbounded))
     }
 
-    /// The number of rows in `table` on disk. Returns `None` if this view has layers of changes in memory, or cannot read the disk.
+    /// The number of rows in `table` on disk. Returns `None` if this view has layers of changes in memory, or
+    /// cannot read the disk.
     pub(crate) fn count_on_disk(&self, table: Table) -> Result<Option<u64>, StateError> {
         match &self.disk {
             OnDisk::There(disk) if self.layers.is_empty() => disk.count(table).map(Some),
@@ -261,7 +270,8 @@ impl Tables {
 
 /// An iterator over a table's rows in key order. It merges the changes in memory with the rows on disk.
 pub(crate) struct Rows {
-    /// The scans of the layers of changed rows, the newest first. If several have the same key, the newest one's row is used.
+    /// The scans of the layers of changed rows, the newest first. If several have the same key, the newest
+    /// one's row is used.
     layers: Vec<Scan>,
     disk: Option<Peekable<DiskRows>>,
 }

@@ -1,7 +1,8 @@
 //! Decodes protobuf transactions without wasting memory on spare `Vec` capacity.
 //!
-//! A `Vec` allocates space for four elements at its first push. Nested transactions with one operation each would thus take four
-//! times the memory of a flat transaction. With this decoder, a list has at most twice the capacity that it needs.
+//! A `Vec` allocates space for four elements at its first push. Nested transactions with one operation each
+//! would thus take four times the memory of a flat transaction. With this decoder, a list has at most twice
+//! the capacity that it needs.
 //!
 //! # Invariants
 //!
@@ -14,14 +15,15 @@ use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message};
 use prost::{DecodeError, Message, Name};
 
-/// Wraps a protobuf message so that decoding allocates little spare capacity in the `Vec`s of its transactions.
+/// Wraps a protobuf message so that decoding allocates little spare capacity in the `Vec`s of its
+/// transactions.
 #[derive(Debug, Default)]
 pub struct Tight<M>(pub M);
 
 /// A message that can contain a transaction.
 trait Nesting: Message + Default {
-    /// Like prost's `merge_field`, decodes the field `number` into this message. Unlike it, allocates little spare capacity in
-    /// the `Vec`s of transactions.
+    /// Like prost's `merge_field`, decodes the field `number` into this message. Unlike it, allocates little
+    /// spare capacity in the `Vec`s of transactions.
     fn merge_tightly(
         &mut self,
         number: u32,
@@ -101,7 +103,8 @@ impl Nesting for TxnRequest {
     }
 }
 
-/// If `list` is empty, reserves space for exactly one element, so that the first push does not allocate space for four.
+/// If `list` is empty, reserves space for exactly one element, so that the first push does not allocate space
+/// for four.
 fn begin<T>(list: &mut Vec<T>) -> &mut Vec<T> {
     if list.is_empty() {
         list.reserve_exact(1);

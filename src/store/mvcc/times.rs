@@ -1,8 +1,8 @@
 //! Records when each revision was made. The table `meta` has a row for each second in which a key changed.
 //!
-//! Some requests carry the leader's time. That time applies to all revisions until a request carries a later one. A run of
-//! revisions with the same time is called a span. If revisions 2 to 4 were made in second 7, and those from 5 on in second 9,
-//! the rows are:
+//! Some requests carry the leader's time. That time applies to all revisions until a request carries a later
+//! one. A run of revisions with the same time is called a span. If revisions 2 to 4 were made in second 7,
+//! and those from 5 on in second 9, the rows are:
 //!
 //! ```text
 //! "times"                           Newest { first: 5, time_ms: 9000, .. }
@@ -29,18 +29,19 @@ use super::head::{self, Head, Revisions};
 use super::table::Table;
 use super::tables::{TableWriter, Tables};
 
-/// If a recorded time is further than this ahead of the clock, either that time or the clock is considered wrong. Some tolerance
-/// is needed, because leaders' clocks may differ by a second or two.
+/// If a recorded time is further than this ahead of the clock, either that time or the clock is considered
+/// wrong. Some tolerance is needed, because leaders' clocks may differ by a second or two.
 const AHEAD_MAX_MS: u64 = 60_000;
 
-// The keys of the rows that record revision times. They must stay stable. Consecutive revisions with the same time share one
-// row. `NEWEST` is the key of the newest such row. An older row's key is `PREFIX` followed by the row's last revision.
+// The keys of the rows that record revision times. They must stay stable. Consecutive revisions with the same
+// time share one row. `NEWEST` is the key of the newest such row. An older row's key is `PREFIX` followed by
+// the row's last revision.
 const NEWEST: &[u8] = b"times";
 const PREFIX: &[u8] = b"times/";
 const END: &[u8] = b"times0";
 
-/// The newest span, a run of consecutive revisions that have the same recorded time. New revisions are added to this span. It is
-/// stored on disk, and must stay stable.
+/// The newest span, a run of consecutive revisions that have the same recorded time. New revisions are added
+/// to this span. It is stored on disk, and must stay stable.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Newest {
     /// The span's first revision, which may not exist yet.
@@ -48,23 +49,25 @@ struct Newest {
     time_ms: u64,
     /// The time of the previous span, or 0 if there is none.
     previous_ms: u64,
-    /// The last reading of the leader's clock that a logged request carried. It is below `time_ms` if the clock has gone back.
+    /// The last reading of the leader's clock that a logged request carried. It is below `time_ms` if the
+    /// clock has gone back.
     clock_ms: u64,
     /// The first revision whose time was recorded.
     timed_from: Revision,
-    /// When the cluster began to record the times of revisions. Revisions before `timed_from` have no recorded time, but were
-    /// made no later than this second.
+    /// When the cluster began to record the times of revisions. Revisions before `timed_from` have no
+    /// recorded time, but were made no later than this second.
     timed_since_ms: u64,
     repeated: Option<Repeated>,
 }
 
-/// A period of time that occurs twice, because the leader's clock was set back. A time in this period cannot be mapped to a
-/// single revision, even after the clock has caught up.
+/// A period of time that occurs twice, because the leader's clock was set back. A time in this period cannot
+/// be mapped to a single revision, even after the clock has caught up.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Repeated {
     from_ms: u64,
     to_ms: u64,
-    /// A revision whose recorded time is `to_ms`. Once this revision is compacted, the repeated period no longer matters.
+    /// A revision whose recorded time is `to_ms`. Once this revision is compacted, the repeated period no
+    /// longer matters.
     until: Revision,
 }
 
@@ -73,9 +76,10 @@ impl Newest {
         head::load(tables, NEWEST)
     }
 
-    /// Whether to discard the newest recorded time and restart recording from the leader's clock, `clock_ms`. Two conditions
-    /// must hold: that time is far ahead of the clock, and no readable revision has an earlier recorded time. Recorded times
-    /// never decrease, so without a restart, a clock that was once years ahead would freeze them for years.
+    /// Whether to discard the newest recorded time and restart recording from the leader's clock, `clock_ms`.
+    /// Two conditions must hold: that time is far ahead of the clock, and no readable revision has an earlier
+    /// recorded time. Recorded times never decrease, so without a restart, a clock that was once years ahead
+    /// would freeze them for years.
     fn is_obsolete(&self, Revisions { current, compacted }: Revisions, clock_ms: u64) -> bool {
         let is_unused = self.timed_from > current || self.first.min(current) <= compacted;
         is_unused && is_far_ahead(self.time_ms, clock_ms)
@@ -90,8 +94,8 @@ fn span_key(last: Revision) -> Vec<u8> {
     [PREFIX, &last.0.to_be_bytes()].concat()
 }
 
-/// Records the leader's time `clock_ms` as the time of the revisions that follow. If the clock has gone back, those revisions
-/// normally keep the last recorded time instead, because recorded times never decrease.
+/// Records the leader's time `clock_ms` as the time of the revisions that follow. If the clock has gone back,
+/// those revisions normally keep the last recorded time instead, because recorded times never decrease.
 pub(crate) fn advance(
     tables: &mut TableWriter,
     revisions: Revisions,
@@ -116,11 +120,13 @@ pub(crate) fn advance(
         }
         (newest.first, newest.time_ms) = (first, clock_ms);
     } else if newest.first > current && is_far_ahead(newest.time_ms, clock_ms) {
-        // The newest recorded time is far ahead of the clock, but no revision has that time yet, so it can still be lowered.
+        // The newest recorded time is far ahead of the clock, but no revision has that time yet, so it can
+        // still be lowered.
         newest.time_ms = clock_ms.max(newest.previous_ms);
     }
-    // If the clock was set back, record the period that now occurs twice. Skip this if the clock is earlier than all recorded
-    // times, as on a machine without a clock battery. Such a clock does not make the recorded times ambiguous.
+    // If the clock was set back, record the period that now occurs twice. Skip this if the clock is earlier
+    // than all recorded times, as on a machine without a clock battery. Such a clock does not make the
+    // recorded times ambiguous.
     if is_far_ahead(newest.time_ms, clock_ms) && clock_ms >= newest.timed_since_ms {
         let earlier = newest.repeated.filter(|earlier| earlier.until > revisions.compacted);
         let from_ms = earlier.map_or(clock_ms, |earlier| earlier.from_ms.min(clock_ms));
@@ -130,15 +136,15 @@ pub(crate) fn advance(
     Ok(())
 }
 
-/// Corrects the time that new revisions get, after a compaction. That time can be stuck far ahead of the leader's clock, because
-/// recorded times never decrease. Once a compaction has discarded the times that were recorded too far ahead, this resets it to
-/// the leader's last logged clock reading.
+/// Corrects the time that new revisions get, after a compaction. That time can be stuck far ahead of the
+/// leader's clock, because recorded times never decrease. Once a compaction has discarded the times that were
+/// recorded too far ahead, this resets it to the leader's last logged clock reading.
 pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) -> Result<(), StateError> {
     Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
 }
 
-/// Deletes up to `max_count` rows of revision times. Only rows whose revisions are all below `compacted` are deleted. Returns
-/// whether more such rows are left.
+/// Deletes up to `max_count` rows of revision times. Only rows whose revisions are all below `compacted` are
+/// deleted. Returns whether more such rows are left.
 pub(crate) fn purge(
     tables: &mut TableWriter,
     compacted: Revision,
@@ -161,8 +167,8 @@ pub enum NoRevision {
     TooOld { earliest_ms: u64 },
     /// The requested time is in the future.
     Future { now_ms: u64 },
-    /// The lookup is unreliable, because it depends on revision times that were recorded far ahead of the clock. The clock may
-    /// have caught up since. Compacting at the revision `until` discards those times.
+    /// The lookup is unreliable, because it depends on revision times that were recorded far ahead of the
+    /// clock. The clock may have caught up since. Compacting at the revision `until` discards those times.
     TimesAhead { from: Revision, until: Revision },
 }
 
@@ -178,8 +184,8 @@ impl<'t> Times<'t> {
         Ok(Self { tables, revisions: Head::load(tables)?.revisions, newest: Newest::load(tables)? })
     }
 
-    /// Returns the recorded times of the revisions from `from` to `to`, inclusive. Each `TimeSpan` covers consecutive revisions
-    /// with the same time. Only the first `max_count` spans are returned.
+    /// Returns the recorded times of the revisions from `from` to `to`, inclusive. Each `TimeSpan` covers
+    /// consecutive revisions with the same time. Only the first `max_count` spans are returned.
     pub(crate) fn spans(
         &self,
         from: Revision,

@@ -1,7 +1,9 @@
-//! Encodes and reads the values in `Table::Changes`, where each row records one change to a key. A value may be stored compressed.
+//! Encodes and reads the values in `Table::Changes`, where each row records one change to a key. A value may
+//! be stored compressed.
 //!
 //! # Invariants
-//! Every length in this module is the length before compression. If a value cannot be decompressed, its row counts as corrupt.
+//! Every length in this module is the length before compression. If a value cannot be decompressed, its row
+//! counts as corrupt.
 
 use bytes::Bytes;
 
@@ -11,8 +13,8 @@ use super::table::Table;
 use super::tables::Slice;
 use crate::files::format::packed::{ExpandError, Value};
 
-/// A stored value whose row's checksum has been verified. If the value is compressed, it is decompressed only when its bytes are
-/// needed.
+/// A stored value whose row's checksum has been verified. If the value is compressed, it is decompressed only
+/// when its bytes are needed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoredValue<'a> {
     at: ChangeId,
@@ -66,8 +68,8 @@ pub(crate) fn encode_change_row(key: &[u8], live: KeyMeta, previous: Previous, v
     encoding::encode_checksummed(Table::Changes, &live.changed.to_key(), &changed, tail)
 }
 
-/// Verifies the checksum of a row from `Table::Changes`, and splits the row into its header and its value. The value is not
-/// decompressed.
+/// Verifies the checksum of a row from `Table::Changes`, and splits the row into its header and its value.
+/// The value is not decompressed.
 pub(crate) fn open_change<'a>(
     row_key: &[u8],
     sealed: &'a [u8],
@@ -83,9 +85,9 @@ pub(crate) fn open_change<'a>(
     Ok((changed, StoredValue { at, form }))
 }
 
-/// The length that a change's row would have if its value were not compressed. The row's checksum is not verified, so the
-/// uncompressed length recorded in the row may be corrupt. If that length is implausible, for example above `ENTRY_MAX_BYTES`,
-/// the row's stored length is returned instead.
+/// The length that a change's row would have if its value were not compressed. The row's checksum is not
+/// verified, so the uncompressed length recorded in the row may be corrupt. If that length is implausible,
+/// for example above `ENTRY_MAX_BYTES`, the row's stored length is returned instead.
 pub(crate) fn original_row_bytes(sealed: &[u8]) -> usize {
     match postcard::take_from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()) {
         Ok((ChangeHeader { is_compressed: true, .. }, tail)) => {

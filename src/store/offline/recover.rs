@@ -1,15 +1,16 @@
 //! Turns a surviving member into a new cluster of one, after a majority of the members is lost permanently.
 //!
-//! The survivor keeps its whole log. That includes entries that it does not know to be committed, because they may have been
-//! acknowledged to clients. The recovery appends an entry in a new term that makes the survivor the only member. It raises the
-//! store's revision above any that the lost members may have reported to clients. It also assigns a new cluster ID, so that a
-//! lost member that returns with a different history cannot talk to the survivor. The caller must hold the directory's lock.
+//! The survivor keeps its whole log. That includes entries that it does not know to be committed, because
+//! they may have been acknowledged to clients. The recovery appends an entry in a new term that makes the
+//! survivor the only member. It raises the store's revision above any that the lost members may have reported
+//! to clients. It also assigns a new cluster ID, so that a lost member that returns with a different history
+//! cannot talk to the survivor. The caller must hold the directory's lock.
 //!
 //! # Invariants
 //!
-//! A crash during a recovery is harmless. The cluster ID changes first, together with a marker that keeps the node from
-//! starting. So the node is never the only member of the *old* cluster. The next recovery completes an interrupted one, under
-//! the same new ID.
+//! A crash during a recovery is harmless. The cluster ID changes first, together with a marker that keeps the
+//! node from starting. So the node is never the only member of the *old* cluster. The next recovery completes
+//! an interrupted one, under the same new ID.
 
 use std::path::Path;
 
@@ -44,8 +45,8 @@ pub enum RecoverError {
         "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
     )]
     NoCluster,
-    /// The node has a snapshot that is newer than its state. The next start would install that snapshot, and so bring back the
-    /// lost cluster's membership.
+    /// The node has a snapshot that is newer than its state. The next start would install that snapshot, and
+    /// so bring back the lost cluster's membership.
     #[error(
         "the node has a snapshot that it has not installed yet: start the node, which installs it even without a quorum, stop it once `aspen status` answers, and run this command again"
     )]
@@ -62,8 +63,8 @@ fn advice(damage: &StorageFault) -> String {
     if !damage.is_corruption() {
         return "check the disk and the file's permissions, then run this command again".to_owned();
     }
-    // The suggested command needs the path of the data directory. That is the corrupt file's parent directory, or one level
-    // higher if the file belongs to the log or is a snapshot.
+    // The suggested command needs the path of the data directory. That is the corrupt file's parent
+    // directory, or one level higher if the file belongs to the log or is a snapshot.
     let parent = disk::parent(&damage.file);
     let is_below = parent.ends_with(LOG_DIR) || parent.ends_with(SNAPSHOT_DIR);
     format!(
@@ -112,13 +113,14 @@ pub struct RecoveryPlan {
     pub is_unfinished: bool,
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
-    /// Whether the surviving node was barred from voting and serving in the lost cluster, because its data directory was rolled
-    /// back or held writes that the cluster lacked.
+    /// Whether the surviving node was barred from voting and serving in the lost cluster, because its data
+    /// directory was rolled back or held writes that the cluster lacked.
     pub is_excluded: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
     public_key: PublicKey,
-    /// A summary of the log. The plan does not keep the log open, because it must be closed before the recovery changes it.
+    /// A summary of the log. The plan does not keep the log open, because it must be closed before the
+    /// recovery changes it.
     log: LogSummary,
 }
 
@@ -135,7 +137,8 @@ pub struct Recovered {
 ///
 /// # Errors
 ///
-/// If the directory cannot be verified, is corrupt or unreadable, belongs to no cluster, or has a snapshot that is not installed yet.
+/// If the directory cannot be verified, is corrupt or unreadable, belongs to no cluster, or has a snapshot
+/// that is not installed yet.
 pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let Verification { report, log, state: facts, snapshots, public_key, recovery, .. } =
         verify::verify_files(dir)?;
@@ -146,8 +149,9 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     else {
         return Err(RecoverError::NoCluster);
     };
-    // Refuse a new recovery while a snapshot waits to be installed. Do not refuse to complete an interrupted recovery: the node
-    // cannot start until that recovery is complete, so it could never install the snapshot first.
+    // Refuse a new recovery while a snapshot waits to be installed. Do not refuse to complete an interrupted
+    // recovery: the node cannot start until that recovery is complete, so it could never install the snapshot
+    // first.
     if recovery.is_none() && snapshots.iter().any(|snapshot| snapshot.meta.last_log_id > facts.applied) {
         return Err(RecoverError::SnapshotPending);
     }
@@ -159,8 +163,8 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let replayed = state::after_replay(&dir.join(STATE_FILE), facts.applied, &log);
     let state::Replayed { revision, keys, departures } = replayed.map_err(RecoverError::Damaged)?;
     let from = recovery.map_or(report.cluster_id, |recovery| recovery.from);
-    // Take the state's last applied entry into account. Right after a snapshot is installed, that entry is ahead of both the
-    // log's last entry and its committed entry.
+    // Take the state's last applied entry into account. Right after a snapshot is installed, that entry is
+    // ahead of both the log's last entry and its committed entry.
     let last = log.facts.last.max(facts.applied);
     let committed = log.facts.committed.max(facts.applied);
     let proofs = Metadata::read_only(dir)?.map(|stored| stored.proofs()).unwrap_or_default();
@@ -185,11 +189,12 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     })
 }
 
-/// Returns the last membership in the log. If the log has none newer than `of_state`, the membership stored in the state,
-/// returns `of_state`.
+/// Returns the last membership in the log. If the log has none newer than `of_state`, the membership stored
+/// in the state, returns `of_state`.
 fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<StoredMembership, StorageFault> {
     let mut found = of_state;
-    // Only the entries after the state's membership need to be searched, because the state already reflects all earlier memberships.
+    // Only the entries after the state's membership need to be searched, because the state already reflects
+    // all earlier memberships.
     let first = (*found.log_id()).max(log.facts.purged);
     let mut next = first.map_or(0, |id| id.index + 1);
     while log.facts.last.is_some_and(|last| next <= last.index) {
@@ -203,8 +208,9 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
     Ok(found)
 }
 
-/// Builds the request that raises the store's revision. The recovery appends it to the Raft log after the new membership. The
-/// surviving node may lack acknowledged writes whose revisions clients have seen, and those revisions must not be used again.
+/// Builds the request that raises the store's revision. The recovery appends it to the Raft log after the new
+/// membership. The surviving node may lack acknowledged writes whose revisions clients have seen, and those
+/// revisions must not be used again.
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
@@ -237,14 +243,15 @@ impl RecoveryPlan {
         !self.is_unfinished && !self.is_excluded && !self.members.iter().any(is_other)
     }
 
-    /// The first and the last index of the log entries that the surviving node holds but does not know to be committed. Returns
-    /// `None` if there are no such entries.
+    /// The first and the last index of the log entries that the surviving node holds but does not know to be
+    /// committed. Returns `None` if there are no such entries.
     pub fn uncommitted(&self) -> Option<(u64, u64)> {
         let first = self.committed.map_or(0, |committed| committed.index + 1);
         self.last.filter(|last| last.index >= first).map(|last| (first, last.index))
     }
 
-    /// Runs the recovery: changes the data directory so that this node is the only member of a cluster with a new ID.
+    /// Runs the recovery: changes the data directory so that this node is the only member of a cluster with a
+    /// new ID.
     ///
     /// # Errors
     ///
@@ -259,9 +266,9 @@ impl RecoveryPlan {
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
         let mut requests = vec![raise_revision_request(self.node_id)];
-        // If the lost cluster had begun to remove this node, cancel that removal. Pending removals of other members need no
-        // request, because applying the new membership deletes them. The cancellation needs cluster version 4, and any cluster
-        // with a pending removal has at least that version.
+        // If the lost cluster had begun to remove this node, cancel that removal. Pending removals of other
+        // members need no request, because applying the new membership deletes them. The cancellation needs
+        // cluster version 4, and any cluster with a pending removal has at least that version.
         if self.is_departing {
             let stay = Request::new(Admission::stay(self.node_id));
             requests.push(encode_request(&stay).expect("the request is small"));

@@ -1,8 +1,9 @@
 //! Rebuilds a corrupt or missing state from the latest intact snapshot and the log after it.
 //!
-//! A state can be rebuilt by applying the log, but a log or a vote cannot be rebuilt. If the log or the vote is corrupt, the
-//! node must not vote, because it may have lost an acknowledged entry or a vote. When in doubt, a repair changes no file. It
-//! never deletes a corrupt file, but keeps it under another name. The caller must hold the data directory's lock.
+//! A state can be rebuilt by applying the log, but a log or a vote cannot be rebuilt. If the log or the vote
+//! is corrupt, the node must not vote, because it may have lost an acknowledged entry or a vote. When in
+//! doubt, a repair changes no file. It never deletes a corrupt file, but keeps it under another name. The
+//! caller must hold the data directory's lock.
 //!
 //! # Invariants
 //!
@@ -29,8 +30,8 @@ use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;
 use crate::wal::verify::VerifiedLog;
 
-/// Maximum number of corrupt copies that repairs keep of one file. A repair does not delete a corrupt file, but renames it to
-/// `<name>.damaged-<n>`.
+/// Maximum number of corrupt copies that repairs keep of one file. A repair does not delete a corrupt file,
+/// but renames it to `<name>.damaged-<n>`.
 const REPAIR_KEPT_MAX_COUNT: u32 = 1_000;
 
 /// Why a repair failed. A repair never deletes data.
@@ -54,7 +55,8 @@ pub enum RepairError {
     /// The log has become corrupt since it was verified, or the new state fails its verification.
     #[error("{0}. Nothing was replaced")]
     StorageFault(StorageFault),
-    /// A corrupt file cannot be renamed, because earlier repairs have already kept `REPAIR_KEPT_MAX_COUNT` corrupt copies of it.
+    /// A corrupt file cannot be renamed, because earlier repairs have already kept `REPAIR_KEPT_MAX_COUNT`
+    /// corrupt copies of it.
     #[error("there are already {} corrupt copies next to {}. Move some of them elsewhere", REPAIR_KEPT_MAX_COUNT, path.display())]
     TooManyKept {
         /// The file that was to be moved out of the way.
@@ -68,8 +70,8 @@ pub struct Plan {
     pub report: Report,
     /// The repair that the directory needs.
     pub action: Action,
-    /// The last log entry that the intact files show to be committed. The position may also include the log's running hash up to
-    /// that entry, but only if the state is intact.
+    /// The last log entry that the intact files show to be committed. The position may also include the log's
+    /// running hash up to that entry, but only if the state is intact.
     pub committed: Option<Position>,
     /// The cluster's members as recorded in the state, if the state is intact.
     pub members: Vec<Peer>,
@@ -82,12 +84,14 @@ pub struct Plan {
 pub enum Action {
     /// The directory is intact.
     Nothing,
-    /// Only snapshots are corrupt. The repair renames them so that they are not used, and the node later writes a new snapshot.
+    /// Only snapshots are corrupt. The repair renames them so that they are not used, and the node later
+    /// writes a new snapshot.
     SetSnapshotsAside {
         /// The corrupt snapshots.
         files: Vec<PathBuf>,
     },
-    /// The state is corrupt or missing. The repair rebuilds it from a snapshot, if there is one, and the committed log entries.
+    /// The state is corrupt or missing. The repair rebuilds it from a snapshot, if there is one, and the
+    /// committed log entries.
     RebuildState {
         /// The snapshot to start from, or `None` to apply the log from its first entry.
         snapshot: Option<PathBuf>,
@@ -115,8 +119,8 @@ pub enum Action {
 pub struct Repaired {
     /// The new paths of the corrupt files, which the repair renamed instead of deleting.
     pub kept: Vec<PathBuf>,
-    /// The index of the last log entry applied to the rebuilt state. It is `None` if the state was not rebuilt, or has no
-    /// entries applied.
+    /// The index of the last log entry applied to the rebuilt state. It is `None` if the state was not
+    /// rebuilt, or has no entries applied.
     pub applied_index: Option<u64>,
 }
 
@@ -136,9 +140,9 @@ pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     Ok(Plan { report: verification.report, action, committed, members, log: verification.log, base })
 }
 
-/// Returns `log_id` with the log's running hash up to that entry. It starts from the hash stored in the state, and adds the log
-/// entries after the state's last applied one. Returns `None` if the state stores no hash, or if the log does not lead from the
-/// state to `log_id`.
+/// Returns `log_id` with the log's running hash up to that entry. It starts from the hash stored in the
+/// state, and adds the log entries after the state's last applied one. Returns `None` if the state stores no
+/// hash, or if the log does not lead from the state to `log_id`.
 fn position(state: &StateFileSummary, log: Option<&VerifiedLog>, log_id: LogId) -> Option<Position> {
     let (mut last, mut lineage) = state.applied.zip(state.lineage)?;
     while last.index < log_id.index {
@@ -208,9 +212,9 @@ fn decide(verification: &Verification) -> (Action, Option<SnapshotSummary>) {
     }
 }
 
-/// Chooses the snapshot from which to rebuild the state, which is the newest one. Returns `None` if there is no snapshot and the
-/// log is not purged, so that the log alone suffices. Fails if no snapshot covers the purged entries, or if the log and the
-/// snapshot have different log IDs at the snapshot's last index.
+/// Chooses the snapshot from which to rebuild the state, which is the newest one. Returns `None` if there is
+/// no snapshot and the log is not purged, so that the log alone suffices. Fails if no snapshot covers the
+/// purged entries, or if the log and the snapshot have different log IDs at the snapshot's last index.
 fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<SnapshotSummary>, String> {
     let purged = log.facts.purged;
     let newest = snapshots.iter().max_by_key(|snapshot| snapshot.meta.last_log_id);
@@ -234,16 +238,16 @@ fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<Snaps
 }
 
 impl Plan {
-    /// Whether the plan is to rebuild the state, and the rebuild cannot lose writes. That requires the log to end with a commit
-    /// marker, which shows that its end is intact. Without the marker, the log's end may have been overwritten, and the corrupt
-    /// state may have held writes that the log lacks.
+    /// Whether the plan is to rebuild the state, and the rebuild cannot lose writes. That requires the log to
+    /// end with a commit marker, which shows that its end is intact. Without the marker, the log's end may
+    /// have been overwritten, and the corrupt state may have held writes that the log lacks.
     pub fn is_lossless(&self) -> bool {
         matches!(self.action, Action::RebuildState { .. })
             && self.log.as_ref().is_some_and(|log| log.unmarked_end.is_none())
     }
 
-    /// Runs the planned repair. While the state is rebuilt, `progress` receives the number of log entries applied so far, and
-    /// the total number to apply.
+    /// Runs the planned repair. While the state is rebuilt, `progress` receives the number of log entries
+    /// applied so far, and the total number to apply.
     ///
     /// # Errors
     ///
@@ -276,8 +280,8 @@ impl Plan {
         Ok(repaired)
     }
 
-    /// Builds a new state file next to the old one, and returns its path. It starts from the plan's snapshot, if any, and
-    /// applies the log entries with indexes in `from..to`.
+    /// Builds a new state file next to the old one, and returns its path. It starts from the plan's snapshot,
+    /// if any, and applies the log entries with indexes in `from..to`.
     fn rebuild(
         &self,
         from: u64,

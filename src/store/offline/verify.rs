@@ -112,7 +112,8 @@ pub enum Outcome {
     Absent,
 }
 
-/// The report on a data directory, with the verified log, state and snapshots that a repair or a recovery works from.
+/// The report on a data directory, with the verified log, state and snapshots that a repair or a recovery
+/// works from.
 pub(crate) struct Verification {
     pub(crate) report: Report,
     pub(crate) log: Option<VerifiedLog>,
@@ -195,7 +196,8 @@ impl Verification {
         })
     }
 
-    /// Whether the files checked so far show that the node has been in a cluster: they hold a cluster ID or a vote.
+    /// Whether the files checked so far show that the node has been in a cluster: they hold a cluster ID or a
+    /// vote.
     fn is_member(&self) -> bool {
         self.report.cluster_id.is_some() || self.log.as_ref().is_some_and(|log| log.facts.vote.is_some())
     }
@@ -254,8 +256,8 @@ impl Verification {
         const HOLDS: &str = "log and votes";
         let path = dir.join(LOG_DIR);
         if wal::exists(&RealDisk, &path).is_ok_and(|is_there| !is_there) {
-            // The log is required if the node has been in a cluster. It is also required if a state file exists, because a node
-            // with a state must have had a log.
+            // The log is required if the node has been in a cluster. It is also required if a state file
+            // exists, because a node with a state must have had a log.
             let is_needed = self.is_member() || dir.join(STATE_FILE).exists();
             self.add_missing(&path, HOLDS, is_needed);
             self.log_is_whole = !is_needed;
@@ -311,8 +313,8 @@ impl Verification {
         for path in found.unfinished.into_iter().chain(states).chain(segments) {
             self.report.notes.push(format!("{} is incomplete; the next start removes it", path.display()));
         }
-        // Unlike the notes above, this note does not promise a removal. The next start removes an incomplete metadata file only
-        // if it has to create the metadata.
+        // Unlike the notes above, this note does not promise a removal. The next start removes an incomplete
+        // metadata file only if it has to create the metadata.
         let metadata = Some(db::unfinished(&dir.join(METADATA_FILE))).filter(|path| path.exists());
         if let Some(path) = metadata {
             self.report.notes.push(format!("{} is incomplete and unused", path.display()));
@@ -327,9 +329,9 @@ impl Verification {
         self.known.as_ref().is_some_and(|known| known.is_foreign(&state.membership, logged.first(), snapshot))
     }
 
-    /// Cross-checks the state against the log, and adds any mismatch to the report. The state must belong to this cluster and
-    /// end at an entry that the log or a snapshot covers. If entries are missing between the state and the log, a snapshot must
-    /// cover them.
+    /// Cross-checks the state against the log, and adds any mismatch to the report. The state must belong to
+    /// this cluster and end at an entry that the log or a snapshot covers. If entries are missing between the
+    /// state and the log, a snapshot must cover them.
     fn state_against_log(&mut self, dir: &Path) {
         let (Some(state), Some(log)) = (&self.state, &self.log) else { return };
         let applied = state.applied;
@@ -371,9 +373,9 @@ impl Verification {
         }
     }
 
-    /// Reports that the log ends before the state's last applied entry. The log has then lost writes, so it is marked as
-    /// corrupt, and a repair will not rebuild the state from it. If the log lacks its final commit marker and the node can still
-    /// start, the report only gets a note instead.
+    /// Reports that the log ends before the state's last applied entry. The log has then lost writes, so it
+    /// is marked as corrupt, and a repair will not rebuild the state from it. If the log lacks its final
+    /// commit marker and the node can still start, the report only gets a note instead.
     fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
         let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
         let ends = format!("at {}, but the state is at {}", show(last), show(applied));
@@ -390,7 +392,8 @@ impl Verification {
         self.log_is_whole = false;
     }
 
-    /// Reports the file `name` as corrupt because it contradicts another file, even though it passed its own checks.
+    /// Reports the file `name` as corrupt because it contradicts another file, even though it passed its own
+    /// checks.
     fn mark_damaged(&mut self, dir: &Path, name: &str, place: FaultLocation, problem: String) {
         self.report.damage.push(StorageFault::new(&dir.join(name), place, problem));
         for check in self.report.checks.iter_mut().filter(|check| check.file == Path::new(name)) {

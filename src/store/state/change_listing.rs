@@ -1,8 +1,8 @@
 //! Lists past changes, and translates between revisions and times.
 //!
 //! # Invariants
-//! Each call reads a bounded number of rows and bytes. A listing never skips a change: if changes that it has not reached yet
-//! are compacted, it fails.
+//! Each call reads a bounded number of rows and bytes. A listing never skips a change: if changes that it has
+//! not reached yet are compacted, it fails.
 
 use std::ops::Bound;
 
@@ -21,16 +21,16 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::times::{NoRevision, Times};
 use crate::mvcc::value::open_change;
 
-/// The most changes that are scanned for one page of history, including changes outside the requested key range. Scanning that
-/// many takes some tens of milliseconds.
+/// The most changes that are scanned for one page of history, including changes outside the requested key
+/// range. Scanning that many takes some tens of milliseconds.
 const VISITED_MAX_COUNT: usize = 50_000;
 
-/// The most bytes of changes that are scanned for one page of history. Bytes are limited too, because each scanned change has
-/// its checksum verified.
+/// The most bytes of changes that are scanned for one page of history. Bytes are limited too, because each
+/// scanned change has its checksum verified.
 const VISITED_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most changes that one page of history returns. The number is limited because each returned change needs a lookup of its
-/// timestamp.
+/// The most changes that one page of history returns. The number is limited because each returned change
+/// needs a lookup of its timestamp.
 const LISTED_MAX_COUNT: u64 = 1_000;
 
 /// A page of history ends once the keys and values that it returns reach this many bytes.
@@ -41,8 +41,8 @@ const LISTED_MAX_BYTES: usize = 1024 * 1024;
 pub struct HistoryPage {
     pub revision: Revision,
     pub compacted: Revision,
-    /// The changes, each as a pair. The `KeyValue` is the key after the change, and has version 0 if the change deleted the key.
-    /// The number is the change's time in milliseconds since 1970, if that is known.
+    /// The changes, each as a pair. The `KeyValue` is the key after the change, and has version 0 if the
+    /// change deleted the key. The number is the change's time in milliseconds since 1970, if that is known.
     pub changes: Vec<(KeyValue, Option<u64>)>,
     /// Where the next page begins: the first change that was not scanned. It is `None` on the last page.
     pub next: Option<HistoryPosition>,
@@ -60,14 +60,15 @@ impl StateReader {
     ///
     /// # Errors
     ///
-    /// If the state cannot be read. The inner error is [`KvError::Compacted`], if the requested revisions are compacted.
+    /// If the state cannot be read. The inner error is [`KvError::Compacted`], if the requested revisions are
+    /// compacted.
     pub async fn history(&self, query: HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| page(tables, &query)).await
     }
 
-    /// Returns the store's current revision, and the times of the revisions from `from` to `to`. Each `TimeSpan` covers
-    /// consecutive revisions that were written in the same second. Only the first `max_count` spans are returned. The caller
-    /// must set a timeout.
+    /// Returns the store's current revision, and the times of the revisions from `from` to `to`. Each
+    /// `TimeSpan` covers consecutive revisions that were written in the same second. Only the first
+    /// `max_count` spans are returned. The caller must set a timeout.
     ///
     /// # Errors
     ///
@@ -85,8 +86,8 @@ impl StateReader {
         spans.await
     }
 
-    /// Returns the last revision that was written before the second that starts at `at_ms`, in milliseconds since 1970. The
-    /// caller must set a timeout.
+    /// Returns the last revision that was written before the second that starts at `at_ms`, in milliseconds
+    /// since 1970. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.

@@ -1,8 +1,8 @@
 //! The wall-clock time on which the members agree. It decides when auth tokens and join tickets expire.
 //!
-//! The cluster's time is this machine's time, clamped to a range that is derived from the other members' clocks. The range
-//! advances with the monotonic clock, so setting this machine's clock does not move the range. Code that applies a request must
-//! never read this time.
+//! The cluster's time is this machine's time, clamped to a range that is derived from the other members'
+//! clocks. The range advances with the monotonic clock, so setting this machine's clock does not move the
+//! range. Code that applies a request must never read this time.
 
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
@@ -15,8 +15,8 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// The cluster's current time, in milliseconds since 1970. It is this machine's time, clamped to the range from `confine` if
-    /// one was set.
+    /// The cluster's current time, in milliseconds since 1970. It is this machine's time, clamped to the
+    /// range from `confine` if one was set.
     pub fn now_ms(&self) -> u64 {
         let own_ms = aspen_model::clock::now_ms();
         let range_ms = self.range_ms.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -25,8 +25,8 @@ impl ClusterClock {
         own_ms.max(range_ms.start().saturating_add(passed_ms)).min(range_ms.end().saturating_add(passed_ms))
     }
 
-    /// Sets the range to which `now_ms` clamps this machine's time. The range is for the present moment, and from then on
-    /// advances with the monotonic clock.
+    /// Sets the range to which `now_ms` clamps this machine's time. The range is for the present moment, and
+    /// from then on advances with the monotonic clock.
     pub fn confine(&self, range_ms: RangeInclusive<u64>) {
         *self.range_ms.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), range_ms));
     }

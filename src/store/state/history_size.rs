@@ -1,8 +1,9 @@
-//! Measures the history of keys: how many bytes a compaction would free, and how much compacted history still waits to be purged
-//! (deleted from the tables).
+//! Measures the history of keys: how many bytes a compaction would free, and how much compacted history still
+//! waits to be purged (deleted from the tables).
 //!
 //! # Invariants
-//! Each call reads a bounded number of rows and bytes, so that it holds no old view of the state open for long.
+//! Each call reads a bounded number of rows and bytes, so that it holds no old view of the state open for
+//! long.
 
 use std::ops::Bound;
 
@@ -21,12 +22,14 @@ use crate::mvcc::tables::Tables;
 /// The most changes that one call of `measure_history` reads, which takes a few milliseconds.
 const MEASURE_MAX_COUNT: usize = 1_000;
 
-/// One call of `measure_history` stops once it has read this many bytes, or has found this many bytes that a compaction would
-/// free. A size limit on the history is checked with those calls, so it is only accurate to about this many bytes.
+/// One call of `measure_history` stops once it has read this many bytes, or has found this many bytes that a
+/// compaction would free. A size limit on the history is checked with those calls, so it is only accurate to
+/// about this many bytes.
 const MEASURE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The most bytes of history that one batch of purge steps may read. Purging deletes compacted history in steps, and several
-/// steps can be applied as one batch. The batch is limited because writes wait while it runs.
+/// The most bytes of history that one batch of purge steps may read. Purging deletes compacted history in
+/// steps, and several steps can be applied as one batch. The batch is limited because writes wait while it
+/// runs.
 const PURGE_TOGETHER_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// A position between two changes of the history.
@@ -46,9 +49,9 @@ impl HistoryCursor {
 }
 
 impl StateReader {
-    /// Measures how many bytes compacting a part of the history would free. It reads a limited number of changes after `from`,
-    /// and none after the revision `up_to`. Returns the position where it stopped, and the bytes that compacting up to there
-    /// would free.
+    /// Measures how many bytes compacting a part of the history would free. It reads a limited number of
+    /// changes after `from`, and none after the revision `up_to`. Returns the position where it stopped, and
+    /// the bytes that compacting up to there would free.
     ///
     /// # Errors
     ///
@@ -61,8 +64,8 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| measure(tables, from, up_to)).await
     }
 
-    /// Runs one step of `scan`, and returns the updated scan. The scan adds up the sizes of the keys under a prefix, including
-    /// their old versions.
+    /// Runs one step of `scan`, and returns the updated scan. The scan adds up the sizes of the keys under a
+    /// prefix, including their old versions.
     ///
     /// # Errors
     ///
@@ -79,9 +82,9 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
     }
 
-    /// Whether it is worth running `steps` purge steps as one batch. A purge step deletes some compacted history. Two conditions
-    /// must hold: more than `steps` steps of work remain, and the rows of the next `steps` steps fit into
-    /// `PURGE_TOGETHER_MAX_BYTES`.
+    /// Whether it is worth running `steps` purge steps as one batch. A purge step deletes some compacted
+    /// history. Two conditions must hold: more than `steps` steps of work remain, and the rows of the next
+    /// `steps` steps fit into `PURGE_TOGETHER_MAX_BYTES`.
     ///
     /// # Errors
     ///
@@ -114,7 +117,8 @@ fn measure(
             freed_bytes += superseded.map_or(0, |row| ChangeId::KEY_BYTES + row.len()) as u64;
         }
         if changed.live.is_none() {
-            // Compacting a deletion frees two rows: the change's own row, and the key's tombstone, which has about the same size.
+            // Compacting a deletion frees two rows: the change's own row, and the key's tombstone, which has
+            // about the same size.
             freed_bytes += 2 * (ChangeId::KEY_BYTES + sealed.len()) as u64;
         }
         if count == MEASURE_MAX_COUNT || read_bytes.max(freed_bytes) >= MEASURE_MAX_BYTES {
@@ -124,14 +128,14 @@ fn measure(
     Ok((end, freed_bytes))
 }
 
-/// Whether more than `count` compacted changes still wait to be purged from the tables, and the first `count` of them fit into
-/// [`PURGE_TOGETHER_MAX_BYTES`].
+/// Whether more than `count` compacted changes still wait to be purged from the tables, and the first `count`
+/// of them fit into [`PURGE_TOGETHER_MAX_BYTES`].
 fn has_small_unpurged(tables: &Tables, count: usize) -> Result<bool, StateError> {
     let compacted = Head::load(tables)?.revisions.compacted;
     let purged = head::load_purged(tables)?;
     let end = HistoryCursor::after(compacted).0;
-    // A completed purge records its position just before the compacted revision, not after it. That is because the deletions of
-    // that revision are kept until the next compaction.
+    // A completed purge records its position just before the compacted revision, not after it. That is
+    // because the deletions of that revision are kept until the next compaction.
     let finished = HistoryCursor::after(Revision(compacted.0.saturating_sub(1))).0;
     if purged.is_some_and(|purged| purged == finished || purged >= end) {
         return Ok(false);

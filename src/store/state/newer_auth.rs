@@ -1,8 +1,8 @@
-//! Lets a lagging node authorize requests with a copy of the leader's users, roles and registered clients (programs with their
-//! own key pair or token).
+//! Lets a lagging node authorize requests with a copy of the leader's users, roles and registered clients
+//! (programs with their own key pair or token).
 //!
-//! The copy is only in memory, and is used until the node has applied the same changes from its own log. Code that applies log
-//! entries never reads the copy.
+//! The copy is only in memory, and is used until the node has applied the same changes from its own log. Code
+//! that applies log entries never reads the copy.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,13 +16,15 @@ use crate::mvcc::head::AuthMark;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{TableWriter, Tables};
 
-/// A copy of all users, roles and clients in a committed state. It is sent between nodes, so its encoding must stay stable.
+/// A copy of all users, roles and clients in a committed state. It is sent between nodes, so its encoding
+/// must stay stable.
 #[derive(Clone, Serialize, Deserialize, derive_more::Debug)]
-// `Debug` leaves out the rows, because they hold the secret that authenticates tokens, and the hashes of passwords.
+// `Debug` leaves out the rows, because they hold the secret that authenticates tokens, and the hashes of
+// passwords.
 #[debug("AuthCopy({mark:?})")]
 pub struct AuthCopy {
-    /// Whether authentication is on, and the auth revision, which counts the changes to users and roles. `rows` is at least as
-    /// new as that revision.
+    /// Whether authentication is on, and the auth revision, which counts the changes to users and roles.
+    /// `rows` is at least as new as that revision.
     mark: AuthMark,
     rows: Vec<(Bytes, Bytes)>,
 }
@@ -43,12 +45,12 @@ impl AuthCopy {
     }
 }
 
-/// Holds the newest copy of the users, roles and clients that this node has received from the leader. The copy is used while it
-/// is newer than the node's own applied state.
+/// Holds the newest copy of the users, roles and clients that this node has received from the leader. The
+/// copy is used while it is newer than the node's own applied state.
 #[derive(Default)]
 pub(super) struct NewerAuth {
-    /// The auth revision of `copy`. It is duplicated outside the mutex, so that a node that is up to date can see, without
-    /// locking, that it does not need the copy.
+    /// The auth revision of `copy`. It is duplicated outside the mutex, so that a node that is up to date can
+    /// see, without locking, that it does not need the copy.
     revision: AtomicU64,
     copy: Mutex<Option<(AuthMark, Tables)>>,
 }
@@ -68,8 +70,8 @@ impl NewerAuth {
         Ok(())
     }
 
-    /// Returns the copied users, roles and clients if their auth revision is higher than `own`, the auth revision of this node's
-    /// applied state.
+    /// Returns the copied users, roles and clients if their auth revision is higher than `own`, the auth
+    /// revision of this node's applied state.
     pub(super) fn after(&self, own: AuthMark) -> Option<(AuthMark, Tables)> {
         if self.revision.load(Ordering::Acquire) > own.revision { self.lock().clone() } else { None }
     }

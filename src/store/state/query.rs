@@ -1,8 +1,9 @@
-//! Builds the response to a read or a write, reading only a limited number of rows and bytes. That limited read is called the
-//! first step. For keys beyond the limit, it returns `Listing`s, which are range reads that can be continued later.
+//! Builds the response to a read or a write, reading only a limited number of rows and bytes. That limited
+//! read is called the first step. For keys beyond the limit, it returns `Listing`s, which are range reads
+//! that can be continued later.
 //!
-//! A small response is complete after the first step. A large one never exists in memory as a whole: its keys are read in chunks
-//! while they are sent.
+//! A small response is complete after the first step. A large one never exists in memory as a whole: its keys
+//! are read in chunks while they are sent.
 
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
@@ -15,7 +16,8 @@ use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
 
-/// The most bytes of keys and values that the first step of a query returns. Most replies are smaller, and so need only that one step.
+/// The most bytes of keys and values that the first step of a query returns. Most replies are smaller, and so
+/// need only that one step.
 pub const FIRST_STEP_MAX_BYTES: usize = 64 * 1024;
 
 /// What a node reads from its own state to answer a client.
@@ -27,26 +29,27 @@ pub enum Query {
     Page(RangeRequest),
     /// A transaction that only reads.
     Txn(TxnRequest),
-    /// Completes the response to a write. Applying the write left out the keys that its response returns, such as previous
-    /// values, and this query reads them. It holds the write's request and its incomplete response. This node must already have
-    /// applied the write.
+    /// Completes the response to a write. Applying the write left out the keys that its response returns,
+    /// such as previous values, and this query reads them. It holds the write's request and its incomplete
+    /// response. This node must already have applied the write.
     Deferred(OneOf, Response),
 }
 
-/// A query's response as far as its first, short step could build it. For keys that did not fit into that step, it holds a
-/// `Listing`, a range read that the caller continues.
+/// A query's response as far as its first, short step could build it. For keys that did not fit into that
+/// step, it holds a `Listing`, a range read that the caller continues.
 #[derive(Debug)]
 pub struct PartialResponse {
     /// The newest revision of the state that was read.
     pub revision: Revision,
     pub response: Response,
-    /// One unfinished range read for each operation whose keys `response` still lacks. The number is that operation's index in
-    /// the result of [`operations`].
+    /// One unfinished range read for each operation whose keys `response` still lacks. The number is that
+    /// operation's index in the result of [`operations`].
     pub missing: Vec<(usize, Box<Listing>)>,
 }
 
 impl Query {
-    /// Whether the query is a range read of exactly one key. Such a read can often be answered from memory, without the disk.
+    /// Whether the query is a range read of exactly one key. Such a read can often be answered from memory,
+    /// without the disk.
     pub(crate) fn is_of_one_key(&self) -> bool {
         matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
     }
@@ -69,8 +72,8 @@ impl Query {
         }
     }
 
-    /// Builds as much of the response as fits into one short step. `is_wanted` must return false once no task waits for the
-    /// result. A transaction's comparisons over large ranges then stop early.
+    /// Builds as much of the response as fits into one short step. `is_wanted` must return false once no task
+    /// waits for the result. A transaction's comparisons over large ranges then stop early.
     pub(crate) fn run(
         &self,
         source: &Source<'_>,
@@ -122,8 +125,8 @@ impl Query {
 struct FirstStep<'s> {
     source: &'s Source<'s>,
     allowance: Allowance,
-    /// The number of ranges, puts and deletes handled so far. It is also the index of the next operation, which is stored in
-    /// `missing` if that operation's keys do not fit into this step.
+    /// The number of ranges, puts and deletes handled so far. It is also the index of the next operation,
+    /// which is stored in `missing` if that operation's keys do not fit into this step.
     operations: usize,
     missing: Vec<(usize, Box<Listing>)>,
 }
@@ -136,8 +139,8 @@ impl FirstStep<'_> {
         Ok(response)
     }
 
-    /// Reads one operation's keys into `response`, if they all fit into the step's remaining budget. Otherwise it returns none
-    /// of them, and adds a restarted listing to `missing`, for later steps to read.
+    /// Reads one operation's keys into `response`, if they all fit into the step's remaining budget.
+    /// Otherwise it returns none of them, and adds a restarted listing to `missing`, for later steps to read.
     fn list(&mut self, mut listing: Listing, response: &mut Response) -> Result<(), StateError> {
         let mut kvs = Vec::new();
         listing.step(self.source, &mut self.allowance, &mut kvs)?;
@@ -170,8 +173,9 @@ impl FirstStep<'_> {
         Ok(Response::ResponseTxn(TxnResponse { header: None, succeeded, responses }))
     }
 
-    /// Reads the keys that were left out of a write's response, such as previous values. Each operation's keys are read as they
-    /// were when that operation ran. To locate that point, `changes` counts the changes made by the write's earlier operations.
+    /// Reads the keys that were left out of a write's response, such as previous values. Each operation's
+    /// keys are read as they were when that operation ran. To locate that point, `changes` counts the changes
+    /// made by the write's earlier operations.
     fn deferred(
         &mut self,
         request: &OneOf,
@@ -213,8 +217,8 @@ impl FirstStep<'_> {
     }
 }
 
-/// Fills in one operation's `response` with `kvs`, all the keys that the finished `listing` has read. They become the result of
-/// a range read, or the previous values of a put or a delete.
+/// Fills in one operation's `response` with `kvs`, all the keys that the finished `listing` has read. They
+/// become the result of a range read, or the previous values of a put or a delete.
 pub fn complete(response: &mut Response, mut kvs: Vec<KeyValue>, listing: &Listing) {
     match response {
         Response::ResponseRange(range) => {
@@ -226,8 +230,8 @@ pub fn complete(response: &mut Response, mut kvs: Vec<KeyValue>, listing: &Listi
     }
 }
 
-/// Flattens `response` into the responses of its ranges, puts and deletes, including those in nested transactions. They are
-/// returned in the order in which they ran.
+/// Flattens `response` into the responses of its ranges, puts and deletes, including those in nested
+/// transactions. They are returned in the order in which they ran.
 pub fn operations(response: &mut Response) -> Vec<&mut Response> {
     match response {
         Response::ResponseTxn(txn) => {
@@ -237,8 +241,8 @@ pub fn operations(response: &mut Response) -> Vec<&mut Response> {
     }
 }
 
-/// Whether a write's response still lacks keys, such as previous values, that [`Query::Deferred`] must read. An operation that
-/// lacks them is marked by having its `header` set.
+/// Whether a write's response still lacks keys, such as previous values, that [`Query::Deferred`] must read.
+/// An operation that lacks them is marked by having its `header` set.
 pub fn has_deferred_keys(response: &Response) -> bool {
     match response {
         Response::ResponseRange(range) => range.header.is_some(),

@@ -33,8 +33,8 @@ use crate::mvcc::release::{self, AutomaticRemoval};
 use crate::mvcc::{admissions, audit, lease_keys, read};
 use crate::{apply, runtime};
 
-/// On a full disk, the state is defragmented only if that frees at least this many bytes. A smaller gain is pointless, because
-/// even a new file has about this much unused space.
+/// On a full disk, the state is defragmented only if that frees at least this many bytes. A smaller gain is
+/// pointless, because even a new file has about this much unused space.
 const RECLAIM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
 
 /// A handle for reading the replicated state. Clones share the same store, and keep it open.
@@ -48,24 +48,25 @@ pub struct StateReader {
 }
 
 impl StateReader {
-    /// The clock that gives the wall-clock time on which the members agree. Times in the state, such as the expiry of a join
-    /// ticket, are compared with this clock.
+    /// The clock that gives the wall-clock time on which the members agree. Times in the state, such as the
+    /// expiry of a join ticket, are compared with this clock.
     pub fn clock(&self) -> &ClusterClock {
         &self.state.clock
     }
 
-    /// Reads one page of a range from the newest applied state, and returns it with the state's revision. It blocks for as long
-    /// as the disk takes, so async tasks use [`Self::find`] instead.
+    /// Reads one page of a range from the newest applied state, and returns it with the state's revision. It
+    /// blocks for as long as the disk takes, so async tasks use [`Self::find`] instead.
     ///
     /// # Errors
-    /// [`KvError::Compacted`], [`KvError::FutureRevision`], or [`KvError::Storage`] if the state cannot be read.
+    /// [`KvError::Compacted`], [`KvError::FutureRevision`], or [`KvError::Storage`] if the state cannot be
+    /// read.
     pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
         self.state.read(request).map_err(|error| unreadable(&error))?
     }
 
-    /// Begins to answer a query from the newest applied state, in one short step. If some keys do not fit into that step, also
-    /// returns a `View` of the state. Pass that view to [`Self::step`] to read the remaining keys. The caller must set a
-    /// timeout, because the disk may hang.
+    /// Begins to answer a query from the newest applied state, in one short step. If some keys do not fit
+    /// into that step, also returns a `View` of the state. Pass that view to [`Self::step`] to read the
+    /// remaining keys. The caller must set a timeout, because the disk may hang.
     ///
     /// # Errors
     ///
@@ -77,13 +78,14 @@ impl StateReader {
         self.state.find(query).await.map_err(|error| unreadable(&error))?
     }
 
-    /// Continues the range read `listing`: reads up to `max_bytes` of its next keys from `view`, and passes them to `map` on a
-    /// thread that may block. Returns the listing and the result of `map`. The caller must set a timeout.
+    /// Continues the range read `listing`: reads up to `max_bytes` of its next keys from `view`, and passes
+    /// them to `map` on a thread that may block. Returns the listing and the result of `map`. The caller must
+    /// set a timeout.
     ///
     /// # Errors
     ///
-    /// [`KvError::Storage`] if the state cannot be read. [`KvError::RepliesFull`] if the listing's revision was compacted, and
-    /// there was not enough memory to keep it readable.
+    /// [`KvError::Storage`] if the state cannot be read. [`KvError::RepliesFull`] if the listing's revision
+    /// was compacted, and there was not enough memory to keep it readable.
     pub async fn step<T: Send + 'static>(
         &self,
         view: View,
@@ -125,8 +127,8 @@ impl StateReader {
         admissions::nodes(&self.state.admissions())
     }
 
-    /// The members whose removal is pending, as of the newest applied state. Each maps to the member that succeeds it, if there
-    /// is one. The call never waits for the disk.
+    /// The members whose removal is pending, as of the newest applied state. Each maps to the member that
+    /// succeeds it, if there is one. The call never waits for the disk.
     ///
     /// # Errors
     ///
@@ -161,9 +163,9 @@ impl StateReader {
         Ok(former.into_iter().map(|(key, member)| (key, member.node_id)).collect())
     }
 
-    /// The record of the current or former member with this public key, as of the newest applied state. Below cluster version 4,
-    /// no such records are stored, so the result is built from the machine's [`AutomaticRemoval`], if it has one. The call never
-    /// waits for the disk.
+    /// The record of the current or former member with this public key, as of the newest applied state. Below
+    /// cluster version 4, no such records are stored, so the result is built from the machine's
+    /// [`AutomaticRemoval`], if it has one. The call never waits for the disk.
     ///
     /// # Errors
     ///
@@ -173,8 +175,8 @@ impl StateReader {
         release::machine(&tables, &release::all(&tables, self.clock().now_ms())?, key)
     }
 
-    /// The unexpired records of node IDs that the leader has removed automatically, the oldest first. Such records are written
-    /// only below cluster version 4.
+    /// The unexpired records of node IDs that the leader has removed automatically, the oldest first. Such
+    /// records are written only below cluster version 4.
     ///
     /// # Errors
     ///
@@ -191,7 +193,8 @@ impl StateReader {
         release::released_machines(&self.state.admissions(), self.clock().now_ms())
     }
 
-    /// Whether the newest applied state has a join ticket whose secret has this hash. Expired tickets count too.
+    /// Whether the newest applied state has a join ticket whose secret has this hash. Expired tickets count
+    /// too.
     ///
     /// # Errors
     ///
@@ -200,8 +203,9 @@ impl StateReader {
         Ok(admissions::ticket(&self.state.admissions(), hash)?.is_some())
     }
 
-    /// The join tickets in the newest applied state with which a node can still join at `now_ms`, in milliseconds since the Unix
-    /// epoch. This includes a used-up or expired ticket whose node has not completed its join.
+    /// The join tickets in the newest applied state with which a node can still join at `now_ms`, in
+    /// milliseconds since the Unix epoch. This includes a used-up or expired ticket whose node has not
+    /// completed its join.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -217,15 +221,15 @@ impl StateReader {
         admissions::open_secrets(&self.state.admissions(), now_ms)
     }
 
-    /// The users and roles with which to authorize requests. They come from the newest applied state, unless a newer copy from
-    /// another node was adopted with `adopt_auth`.
+    /// The users and roles with which to authorize requests. They come from the newest applied state, unless
+    /// a newer copy from another node was adopted with `adopt_auth`.
     pub fn auth(&self) -> AuthView {
         let newer = self.newer_auth.after(self.summary().auth());
         AuthView::of(newer.map_or_else(|| self.state.admissions(), |(_, tables)| tables))
     }
 
-    /// Whether authentication is on, and the auth revision, which counts the changes to users and roles. Both describe the same
-    /// data that [`Self::auth`] returns.
+    /// Whether authentication is on, and the auth revision, which counts the changes to users and roles. Both
+    /// describe the same data that [`Self::auth`] returns.
     pub fn auth_mark(&self) -> AuthMark {
         let own = self.summary().auth();
         self.newer_auth.after(own).map_or(own, |(mark, _)| mark)
@@ -241,8 +245,8 @@ impl StateReader {
         (mark.revision > revision).then(|| AuthCopy::of(mark, &self.state.admissions())).transpose()
     }
 
-    /// Makes this node authorize requests with `copy`, another node's users, roles and clients, until its own applied state is
-    /// at least as new.
+    /// Makes this node authorize requests with `copy`, another node's users, roles and clients, until its own
+    /// applied state is at least as new.
     ///
     /// # Errors
     ///
@@ -251,18 +255,20 @@ impl StateReader {
         self.newer_auth.adopt(copy)
     }
 
-    /// The writes that this node has forwarded to the leader and still waits for. If this node applies such a write before the
-    /// leader's reply arrives, it answers the client with its own result.
+    /// The writes that this node has forwarded to the leader and still waits for. If this node applies such a
+    /// write before the leader's reply arrives, it answers the client with its own result.
     pub fn awaited_writes(&self) -> &AwaitedWrites {
         &self.awaited
     }
 
-    /// The timers that track each lease's remaining time. They are meaningful only while this node is the leader.
+    /// The timers that track each lease's remaining time. They are meaningful only while this node is the
+    /// leader.
     pub fn leases(&self) -> &LeaseClock {
         self.state.leases()
     }
 
-    /// The [encoded keys](lease_keys) of a lease in the newest applied state, or `None` if they exceed `max_bytes`. The caller must set a timeout.
+    /// The [encoded keys](lease_keys) of a lease in the newest applied state, or `None` if they exceed
+    /// `max_bytes`. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -273,8 +279,9 @@ impl StateReader {
         keys.await
     }
 
-    /// The total bytes of the keys in `ranges`, without their values, plus a fixed overhead for each key. Counting stops at the
-    /// limits on how many keys and bytes one write may delete. The caller must set a timeout.
+    /// The total bytes of the keys in `ranges`, without their values, plus a fixed overhead for each key.
+    /// Counting stops at the limits on how many keys and bytes one write may delete. The caller must set a
+    /// timeout.
     ///
     /// # Errors
     ///
@@ -317,8 +324,9 @@ impl StateReader {
         bytes.await
     }
 
-    /// Returns a few of the keys that are attached to the lease `id`, enough to tell in which of `ranges` the lease has keys.
-    /// Each omitted key lies in exactly the same ranges as one of the returned keys. The caller must set a timeout.
+    /// Returns a few of the keys that are attached to the lease `id`, enough to tell in which of `ranges` the
+    /// lease has keys. Each omitted key lies in exactly the same ranges as one of the returned keys. The
+    /// caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -366,8 +374,9 @@ impl StateReader {
         read.await
     }
 
-    /// Returns the state's leases, users, roles and clients for a backup, with a checksum over them. If that checksum equals
-    /// `known`, the caller already has the data, so only the checksum is returned. The caller must set a timeout.
+    /// Returns the state's leases, users, roles and clients for a backup, with a checksum over them. If that
+    /// checksum equals `known`, the caller already has the data, so only the checksum is returned. The caller
+    /// must set a timeout.
     ///
     /// # Errors
     ///
@@ -385,7 +394,8 @@ impl StateReader {
         WatchStream::new(self.watched.clone())
     }
 
-    /// Whether any watch is waiting for memory to buffer its events, because other watches' unsent events have used up that memory.
+    /// Whether any watch is waiting for memory to buffer its events, because other watches' unsent events
+    /// have used up that memory.
     pub fn is_short_of_event_memory(&self) -> bool {
         self.watched.reservations.has_waiter()
     }
@@ -443,9 +453,9 @@ impl StateReader {
         self.state.file_bytes()
     }
 
-    /// Begins a backup of the newest applied state, and returns a stream of its bytes. The backup is written to a temporary file
-    /// in the background, until it is complete or the stream is dropped. If the revision to back up cannot be read, the stream
-    /// returns an error.
+    /// Begins a backup of the newest applied state, and returns a stream of its bytes. The backup is written
+    /// to a temporary file in the background, until it is complete or the stream is dropped. If the revision
+    /// to back up cannot be read, the stream returns an error.
     ///
     /// # Errors
     /// If the state cannot be read, or the temporary file cannot be created.
@@ -453,7 +463,8 @@ impl StateReader {
         let state = self.state.clone();
         let space = self.space.clone();
         let (write, pieces) = runtime::blocking(move || state.begin_backup(space, plan)).await??;
-        // The task is not awaited, because its result, including any error, reaches the caller through the returned stream.
+        // The task is not awaited, because its result, including any error, reaches the caller through the
+        // returned stream.
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
     }
@@ -466,7 +477,8 @@ impl StateReader {
         self.state.measure_backup(plan)
     }
 
-    /// Checks that `revision` can be read from the newest applied state: it must be neither compacted nor in the future.
+    /// Checks that `revision` can be read from the newest applied state: it must be neither compacted nor in
+    /// the future.
     ///
     /// # Errors
     ///
@@ -495,7 +507,8 @@ impl StateReader {
         self.state.measure_export(export)
     }
 
-    /// How much disk space can still be used before writes that add data are refused, as of the last measurement.
+    /// How much disk space can still be used before writes that add data are refused, as of the last
+    /// measurement.
     pub fn spare_disk_bytes(&self) -> u64 {
         self.space.spare_bytes()
     }
@@ -509,8 +522,8 @@ impl StateReader {
         self.state.checkpoint()
     }
 
-    /// Defragments the state: copies it into a new file without free pages, which replaces the old file. The call blocks until
-    /// that is done, but reads and writes continue meanwhile.
+    /// Defragments the state: copies it into a new file without free pages, which replaces the old file. The
+    /// call blocks until that is done, but reads and writes continue meanwhile.
     ///
     /// # Errors
     ///
@@ -519,8 +532,8 @@ impl StateReader {
         self.state.defragment_within(&self.space, 0)
     }
 
-    /// Like [`Self::defragment`], but returns `None` without copying if too little space would be freed. It is
-    /// meant for a full disk.
+    /// Like [`Self::defragment`], but returns `None` without copying if too little space would be freed. It
+    /// is meant for a full disk.
     ///
     /// # Errors
     /// See [`Self::defragment`].

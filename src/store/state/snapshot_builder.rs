@@ -1,16 +1,16 @@
 //! Builds a snapshot when Raft asks for one, when a member needs one, or when the current one is corrupt.
 //!
-//! Raft asks for a snapshot only so that it can purge the log. In a cluster of three or more voters, Raft gets a checkpoint
-//! instead: the state's own file is brought up to date, and nothing is copied.
+//! Raft asks for a snapshot only so that it can purge the log. In a cluster of three or more voters, Raft
+//! gets a checkpoint instead: the state's own file is brought up to date, and nothing is copied.
 //!
-//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So if a snapshot does not fit
-//! onto the disk, the build waits for space instead of failing. Likewise, a corrupt snapshot is kept until a new one replaces
-//! it.
+//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So if a
+//! snapshot does not fit onto the disk, the build waits for space instead of failing. Likewise, a corrupt
+//! snapshot is kept until a new one replaces it.
 //!
 //! # Invariants
-//! A snapshot is begun only if all of it fits without using the free space that is reserved for votes, checkpoints and a
-//! restart. Even if Raft gets only a checkpoint, the log is purged only if a snapshot would fit, because a member may need that
-//! snapshot afterwards.
+//! A snapshot is begun only if all of it fits without using the free space that is reserved for votes,
+//! checkpoints and a restart. Even if Raft gets only a checkpoint, the log is purged only if a snapshot would
+//! fit, because a member may need that snapshot afterwards.
 
 use std::io;
 use std::sync::Arc;
@@ -30,24 +30,27 @@ use crate::types::{SnapshotMeta, TypeConfig};
 /// Pause between two checks whether there is disk space again for a snapshot that did not fit onto the disk.
 pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// The extra disk space that a snapshot may need for applied changes that are not checkpointed yet. It is three times their
-/// maximum size. They can take twice their size in the state's file, and their size once more in the snapshot.
+/// The extra disk space that a snapshot may need for applied changes that are not checkpointed yet. It is
+/// three times their maximum size. They can take twice their size in the state's file, and their size once
+/// more in the snapshot.
 const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
-/// Builds a snapshot of the state as it is when the build starts. The state machine continues to apply entries during the build.
+/// Builds a snapshot of the state as it is when the build starts. The state machine continues to apply
+/// entries during the build.
 pub struct SnapshotBuilder {
     state: Arc<OpenStore>,
     space: Arc<Space>,
     kind: SnapshotKind,
 }
 
-/// Whether Raft's request for a snapshot is answered with a snapshot file, or with a checkpoint, which copies nothing.
+/// Whether Raft's request for a snapshot is answered with a snapshot file, or with a checkpoint, which copies
+/// nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SnapshotKind {
     File,
     Checkpoint,
-    /// The checkpoint that is already on disk serves as Raft's snapshot, so nothing has to be written. That checkpoint includes
-    /// all purged log entries.
+    /// The checkpoint that is already on disk serves as Raft's snapshot, so nothing has to be written. That
+    /// checkpoint includes all purged log entries.
     LastCheckpoint,
 }
 
@@ -60,7 +63,8 @@ impl SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    /// Builds the snapshot. If the disk fills up during the build, waits until there is enough space and starts again.
+    /// Builds the snapshot. If the disk fills up during the build, waits until there is enough space and
+    /// starts again.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         if self.kind != SnapshotKind::File {
             let (meta, snapshot) = match self.kind {
@@ -99,8 +103,8 @@ pub(super) async fn write_if_missing(state: &Arc<OpenStore>, space: &Arc<Space>)
     on_saved_log(state, move |state| state.ensure_snapshot(|| fits_on_disk(state, &space))).await
 }
 
-/// Chooses what to write before Raft purges the log. A cluster with fewer than three voters gets a snapshot file, from which
-/// `repair` can rebuild the state. Any other cluster gets only a checkpoint.
+/// Chooses what to write before Raft purges the log. A cluster with fewer than three voters gets a snapshot
+/// file, from which `repair` can rebuild the state. Any other cluster gets only a checkpoint.
 ///
 /// # Errors
 ///
@@ -119,13 +123,14 @@ pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -
     .await?
 }
 
-/// Runs `work` on a thread that may block, because `work` may have to wait until the log is flushed up to the applied index.
+/// Runs `work` on a thread that may block, because `work` may have to wait until the log is flushed up to the
+/// applied index.
 async fn on_saved_log<T: Send + 'static>(
     state: &Arc<OpenStore>,
     work: impl FnOnce(&OpenStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // The simulation cannot block a thread, so it awaits the log's flush here. It then calls `work` without yielding, so that no
-    // other task can apply an unflushed entry in between.
+    // The simulation cannot block a thread, so it awaits the log's flush here. It then calls `work` without
+    // yielding, so that no other task can apply an unflushed entry in between.
     #[cfg(madsim)]
     {
         state.log_catches_up().await;
@@ -138,7 +143,8 @@ async fn on_saved_log<T: Send + 'static>(
     }
 }
 
-/// Checks that a snapshot file would fit onto the disk. If not, fails with an error of the kind `StorageFull`.
+/// Checks that a snapshot file would fit onto the disk. If not, fails with an error of the kind
+/// `StorageFull`.
 pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<()> {
     let state = state.clone();
     let space = space.clone();
@@ -146,8 +152,8 @@ pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Resu
 }
 
 fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
-    // First try a generous size estimate, which needs no checkpoint. A checkpoint would make the estimate more exact, but it
-    // takes time, and Raft applies no entries while it waits for this function.
+    // First try a generous size estimate, which needs no checkpoint. A checkpoint would make the estimate
+    // more exact, but it takes time, and Raft applies no entries while it waits for this function.
     if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
         return Ok(());
     }
@@ -156,13 +162,14 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     if space.fits_now(most).is_ok() {
         return Ok(());
     }
-    // After deletes, the state's file may be mostly empty, and a snapshot much smaller than that file. Measuring the exact size
-    // reads all rows, so it is done only if the file is small.
+    // After deletes, the state's file may be mostly empty, and a snapshot much smaller than that file.
+    // Measuring the exact size reads all rows, so it is done only if the file is small.
     let bytes = if most <= SNAPSHOT_MEASURE_MAX_BYTES { state.measure_snapshot()? } else { most };
     space.fits_now(bytes).map_err(NoSpace::into_error)
 }
 
-/// Tries to replace a corrupt snapshot with a new one, unless it was replaced already. It blocks, and only logs a failure.
+/// Tries to replace a corrupt snapshot with a new one, unless it was replaced already. It blocks, and only
+/// logs a failure.
 pub(crate) fn rebuild_corrupt_snapshot(
     state: &OpenStore,
     space: &Space,

@@ -1,5 +1,5 @@
-//! The `StateReader` methods for transferring snapshots between nodes: writing, verifying and streaming a snapshot on the
-//! sender, and building its database on the receiver.
+//! The `StateReader` methods for transferring snapshots between nodes: writing, verifying and streaming a
+//! snapshot on the sender, and building its database on the receiver.
 
 use std::io;
 
@@ -14,8 +14,9 @@ use crate::files::format::blocks::BlockError;
 use crate::runtime;
 
 impl StateReader {
-    /// Verifies every byte of one of this node's finished snapshots. If the verification fails, tries to write a new snapshot to
-    /// replace it. The verification error is returned even if the replacement succeeds.
+    /// Verifies every byte of one of this node's finished snapshots. If the verification fails, tries to
+    /// write a new snapshot to replace it. The verification error is returned even if the replacement
+    /// succeeds.
     ///
     /// # Errors
     ///
@@ -42,8 +43,8 @@ impl StateReader {
         self.state.snapshots().receiving()
     }
 
-    /// The length of the current snapshot file, or `None` if there is none. There is none before the first snapshot, or while a
-    /// checkpoint serves as Raft's snapshot instead of a file.
+    /// The length of the current snapshot file, or `None` if there is none. There is none before the first
+    /// snapshot, or while a checkpoint serves as Raft's snapshot instead of a file.
     pub fn snapshot_bytes(&self) -> Option<u64> {
         self.state.snapshots().current().map(|(_, data)| data.len())
     }
@@ -64,14 +65,15 @@ impl StateReader {
         snapshot_builder::fits(&self.state, &self.space).await
     }
 
-    /// Waits until this node has started to write a snapshot file. Sending can then begin, although the file is unfinished. The
-    /// caller must set a timeout.
+    /// Waits until this node has started to write a snapshot file. Sending can then begin, although the file
+    /// is unfinished. The caller must set a timeout.
     pub async fn snapshot_begun(&self) {
         self.state.snapshots().until_growing().await;
     }
 
-    /// Streams a snapshot from `offset` on. It pauses from time to time, so that reading the snapshot does not delay the syncs
-    /// of this node's log. The pauses also throttle the receiver, which may share this node's disk.
+    /// Streams a snapshot from `offset` on. It pauses from time to time, so that reading the snapshot does
+    /// not delay the syncs of this node's log. The pauses also throttle the receiver, which may share this
+    /// node's disk.
     pub fn throttled_chunks(
         &self,
         snapshot: SnapshotData,
@@ -88,7 +90,8 @@ impl StateReader {
         throttled.boxed()
     }
 
-    /// Returns a `Preparation`, which verifies an arriving snapshot and builds its database as the caller calls `step`.
+    /// Returns a `Preparation`, which verifies an arriving snapshot and builds its database as the caller
+    /// calls `step`.
     pub fn prepare_install(&self, incoming: &IncomingSnapshot) -> Preparation {
         Preparation::new(self.state.clone(), incoming)
     }

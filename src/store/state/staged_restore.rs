@@ -19,14 +19,15 @@ pub struct StagedRestore {
 }
 
 impl StagedRestore {
-    /// The audit log's action for a catalog that enables authentication. The record's detail is the restore's ID.
-    /// Nodes search the audit log for both, so they must stay stable.
+    /// The audit log's action for a catalog that enables authentication. The record's detail is the restore's
+    /// ID. Nodes search the audit log for both, so they must stay stable.
     pub const AUTH_ACTION: &str = "restore authentication";
 }
 
 impl StateReader {
-    /// Returns whether the restore `id` is in progress and would not enable authentication, although it was sent a
-    /// catalog that does. Only the audit log remembers a catalog that an abort or another restore has discarded.
+    /// Returns whether the restore `id` is in progress and would not enable authentication, although it was
+    /// sent a catalog that does. Only the audit log remembers a catalog that an abort or another restore has
+    /// discarded.
     ///
     /// # Errors
     /// If the state cannot be read.

@@ -1,15 +1,15 @@
-//! Stores the replicated state: layers of recent changes in memory, the last checkpoint in `state.redb`, and snapshots in
-//! `snapshots/`.
+//! Stores the replicated state: layers of recent changes in memory, the last checkpoint in `state.redb`, and
+//! snapshots in `snapshots/`.
 //!
-//! Log entries are applied in memory, and periodic checkpoints write their changes to disk. After a crash, the entries since the
-//! last checkpoint are applied again from the log. A snapshot from a peer is built into a new database, which replaces the old
-//! one by a rename.
+//! Log entries are applied in memory, and periodic checkpoints write their changes to disk. After a crash,
+//! the entries since the last checkpoint are applied again from the log. A snapshot from a peer is built into
+//! a new database, which replaces the old one by a rename.
 //!
 //! # Invariants
 //!
 //! - A checkpoint never includes an entry that is not yet flushed to the log.
-//! - One thread at a time applies entries, and one at a time writes to `state.redb`. A checkpoint takes the applying thread's
-//!   lock only to exchange tables in memory.
+//! - One thread at a time applies entries, and one at a time writes to `state.redb`. A checkpoint takes the
+//!   applying thread's lock only to exchange tables in memory.
 //! - A crash at any point leaves the old or the new state intact.
 
 mod backlog;
@@ -69,20 +69,21 @@ use crate::mvcc::{admissions, head};
 use crate::types::{Applied, LogId, StoredMembership};
 use crate::{StorageError, StorageOptions};
 
-/// The most threads that may read the state at once. More threads would not make a disk faster, and all of them hang if the disk
-/// hangs.
+/// The most threads that may read the state at once. More threads would not make a disk faster, and all of
+/// them hang if the disk hangs.
 pub(crate) const READ_THREADS_MAX_COUNT: usize = 16;
 
-/// The most log entries in a batch that is applied directly in an async task, rather than on a blocking thread. Applying that
-/// many takes less than a millisecond.
+/// The most log entries in a batch that is applied directly in an async task, rather than on a blocking
+/// thread. Applying that many takes less than a millisecond.
 const IN_TASK_MAX_ENTRIES: usize = 256;
 
-/// The interval between checks for whether the state's file needs defragmenting, because it is far larger than its content.
+/// The interval between checks for whether the state's file needs defragmenting, because it is far larger
+/// than its content.
 const DEFRAG_CHECK_INTERVAL_MS: u64 = 10 * 60 * 1_000;
 
-/// The largest state file that is verified completely when it is opened. A disk reads about 100 MB of scattered pages per
-/// second, and a node's start must not take many seconds. A larger file is opened at its last commit without that check, and is
-/// verified while the node runs.
+/// The largest state file that is verified completely when it is opened. A disk reads about 100 MB of
+/// scattered pages per second, and a node's start must not take many seconds. A larger file is opened at its
+/// last commit without that check, and is verified while the node runs.
 const STATE_CHECK_AT_OPEN_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The name of the state's file in a data directory. Must stay stable.
@@ -116,7 +117,8 @@ pub fn open_on(
     OpenStore::open(disk, dir, options, watermarks, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
 }
 
-/// Creates a state machine with an empty state on a simulated, in-memory disk. The data is lost when the state machine is dropped.
+/// Creates a state machine with an empty state on a simulated, in-memory disk. The data is lost when the
+/// state machine is dropped.
 #[cfg(any(test, feature = "simulated-disk"))]
 pub fn in_memory(watermarks: Arc<Watermarks>) -> StateMachine {
     let dir = Path::new("/node");
@@ -134,7 +136,8 @@ pub(crate) fn open_unchecked(
     OpenStore::open(Arc::new(RealDisk), dir, options, watermarks, 0).map(StateMachine::new)
 }
 
-/// The store, together with its background threads. Dropping this value stops the threads and closes the store.
+/// The store, together with its background threads. Dropping this value stops the threads and closes the
+/// store.
 #[derive(derive_more::Deref)]
 pub(crate) struct OpenStore {
     // The threads for checkpoints and defragmentation. Both stop before the store is closed.
@@ -156,34 +159,35 @@ pub(crate) struct Store {
     summary: PublishedSummary,
     leases: Arc<LeaseClock>,
     pub(super) clock: ClusterClock,
-    /// An in-memory copy of the admitted nodes, join tickets, users and roles, so that handshakes and authorization never wait
-    /// for the disk. The `OnceLock` caches the cluster version that is stored in the copy, because every write needs that
-    /// version.
+    /// An in-memory copy of the admitted nodes, join tickets, users and roles, so that handshakes and
+    /// authorization never wait for the disk. The `OnceLock` caches the cluster version that is stored in the
+    /// copy, because every write needs that version.
     admissions: RwLock<(Tables, OnceLock<ClusterVersion>)>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
-    /// Wakes the checkpoint thread before its interval ends, for example when many changes are only in memory.
+    /// Wakes the checkpoint thread before its interval ends, for example when many changes are only in
+    /// memory.
     trigger: Arc<Trigger>,
     /// The state's open database file. Installing a snapshot or defragmenting replaces it.
     handle: RwLock<Arc<Handle>>,
-    /// The tables that readers see, as of the last applied batch of log entries. The `OnceLock` caches the tables' current and
-    /// compacted revisions, once a reader has loaded them.
+    /// The tables that readers see, as of the last applied batch of log entries. The `OnceLock` caches the
+    /// tables' current and compacted revisions, once a reader has loaded them.
     tables: RwLock<(Tables, OnceLock<Revisions>)>,
     views: Views,
-    /// Held while readers' views are switched to the newest tables. Without it, a concurrent switch could set a view back to
-    /// older tables. Lock order: after `checkpointer`, before `writer`.
+    /// Held while readers' views are switched to the newest tables. Without it, a concurrent switch could set
+    /// a view back to older tables. Lock order: after `checkpointer`, before `writer`.
     moving_views: Mutex<()>,
     censuses: Censuses,
-    /// The writer of the tables, which is locked while log entries are applied. `tables` and `summary`, which readers see,
-    /// change only under this lock.
+    /// The writer of the tables, which is locked while log entries are applied. `tables` and `summary`, which
+    /// readers see, change only under this lock.
     writer: Mutex<TableWriter>,
     /// Held while the state's file is written or replaced. Lock order: before `writer`.
     checkpointer: Mutex<Checkpointer>,
-    /// Held while Raft's snapshot is created, whether by writing a snapshot file or by letting a checkpoint serve as the
-    /// snapshot. Lock order: before `checkpointer`.
+    /// Held while Raft's snapshot is created, whether by writing a snapshot file or by letting a checkpoint
+    /// serve as the snapshot. Lock order: before `checkpointer`.
     snapshotting: Mutex<()>,
-    /// The database that is being built from a peer's snapshot, if any. The lock is held while that database's file is changed
-    /// or renamed. Lock order: before `checkpointer`.
+    /// The database that is being built from a peer's snapshot, if any. The lock is held while that
+    /// database's file is changed or renamed. Lock order: before `checkpointer`.
     installing: Mutex<Option<NewDatabase>>,
     /// Held during a defragmentation, so that only one runs at a time.
     shrinking: Mutex<()>,
@@ -210,7 +214,8 @@ impl OpenStore {
             match store.checkpoint_within(Duration::from_millis(CHECKPOINT_LOG_WAIT_MS)) {
                 Ok(true) => {}
                 Ok(false) => warn!("checkpoint deferred: the log is not yet synced up to the applied index"),
-                // The failure has already raised the alarm that makes the node exit, so it is only logged here.
+                // The failure has already raised the alarm that makes the node exit, so it is only logged
+                // here.
                 Err(error) => error!(%error, "checkpoint failed"),
             }
             store.allocate_emergency_reserve();
@@ -307,15 +312,15 @@ impl Store {
         &self.snapshots
     }
 
-    /// Creates a throttle, which pauses background work between steps so that the work does not delay the Raft log's syncs. Call
-    /// it when the work begins.
+    /// Creates a throttle, which pauses background work between steps so that the work does not delay the
+    /// Raft log's syncs. Call it when the work begins.
     pub(crate) fn throttle(&self) -> Throttle {
         Throttle::begin(self.watermarks.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
-    /// Like `throttle`, but for background work that writes a copy of the state. The state's file grows while such work runs, so
-    /// a throttle stops pausing once that growth reaches a fraction of the spare disk space. The copy needs some of that space
-    /// too, so the state file's size is subtracted from it first.
+    /// Like `throttle`, but for background work that writes a copy of the state. The state's file grows while
+    /// such work runs, so a throttle stops pausing once that growth reaches a fraction of the spare disk
+    /// space. The copy needs some of that space too, so the state file's size is subtracted from it first.
     fn throttle_of_copy(&self) -> Throttle {
         self.throttle().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
@@ -348,14 +353,15 @@ impl Store {
         self.with_alarm(|| read(&self.tables()))
     }
 
-    /// Opens a view of the newest state. In this view, the revisions from `oldest` on stay readable even if the store compacts
-    /// them. That guarantee ends after `lifetime`, or earlier if the data that only this view still needs takes too much memory.
+    /// Opens a view of the newest state. In this view, the revisions from `oldest` on stay readable even if
+    /// the store compacts them. That guarantee ends after `lifetime`, or earlier if the data that only this
+    /// view still needs takes too much memory.
     pub(crate) fn view(&self, oldest: Revision, lifetime: Duration) -> View {
         self.views.open(self.tables(), oldest, Some(tokio::time::Instant::now() + lifetime))
     }
 
-    /// How many bytes of memory readers' views may use to keep outdated versions of the tables. They get what remains of the
-    /// memory limit for changes, after subtracting the changes that are not checkpointed yet.
+    /// How many bytes of memory readers' views may use to keep outdated versions of the tables. They get what
+    /// remains of the memory limit for changes, after subtracting the changes that are not checkpointed yet.
     fn room_for_views(&self, writer: &TableWriter) -> usize {
         self.options.changes_max_bytes().saturating_sub(writer.unsaved_bytes())
     }
@@ -374,12 +380,12 @@ impl Store {
         self.sizes.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Applies log entries from the start of `entries`, at least one but possibly not all. Returns one result for each applied
-    /// entry. The call may block on the disk.
+    /// Applies log entries from the start of `entries`, at least one but possibly not all. Returns one result
+    /// for each applied entry. The call may block on the disk.
     pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         self.with_alarm(|| {
-            // Wait for a checkpoint if too many changes are only in memory. Otherwise they would fill the memory while the disk
-            // is slow.
+            // Wait for a checkpoint if too many changes are only in memory. Otherwise they would fill the
+            // memory while the disk is slow.
             self.make_room()?;
             let mut writer = self.writer();
             let unsaved_bytes = writer.unsaved_bytes();
@@ -391,11 +397,11 @@ impl Store {
         })
     }
 
-    /// Finishes an applied batch of log entries, and makes it visible to readers. It first updates the lease timers and
-    /// `admissions`, the in-memory copy of the nodes, join tickets, users and roles.
+    /// Finishes an applied batch of log entries, and makes it visible to readers. It first updates the lease
+    /// timers and `admissions`, the in-memory copy of the nodes, join tickets, users and roles.
     ///
-    /// If either update fails, the whole batch is marked as failed, which stops checkpoints. Otherwise a checkpoint would write
-    /// entries beyond the applied index that readers see.
+    /// If either update fails, the whole batch is marked as failed, which stops checkpoints. Otherwise a
+    /// checkpoint would write entries beyond the applied index that readers see.
     fn finish_batch(
         &self,
         writer: &mut TableWriter,
@@ -412,9 +418,9 @@ impl Store {
         Ok(applied.results)
     }
 
-    /// Applies log entries from the start of `entries` without blocking, so that an async task can call it. Returns one result
-    /// for each applied entry. It applies none if that would take long, or would have to wait for the disk or for another
-    /// thread.
+    /// Applies log entries from the start of `entries` without blocking, so that an async task can call it.
+    /// Returns one result for each applied entry. It applies none if that would take long, or would have to
+    /// wait for the disk or for another thread.
     pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         let Ok(mut writer) = self.writer.try_lock() else { return Ok(Vec::new()) };
         let is_long = entries.len() > IN_TASK_MAX_ENTRIES
@@ -477,8 +483,8 @@ impl Store {
         self.handle().has_discarded().unwrap()
     }
 
-    /// Captures a view of the tables as they are now. Returns a function that reads the range of all keys from that view when
-    /// the test calls it later.
+    /// Captures a view of the tables as they are now. Returns a function that reads the range of all keys
+    /// from that view when the test calls it later.
     #[cfg(test)]
     pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
         let tables = self.tables();
@@ -486,20 +492,21 @@ impl Store {
         move || crate::mvcc::listing::read(&tables, &request).unwrap().unwrap()
     }
 
-    /// Simulates a power cut for tests: stops all checkpoints, so that the disk stays as a crash would leave it.
+    /// Simulates a power cut for tests: stops all checkpoints, so that the disk stays as a crash would leave
+    /// it.
     #[cfg(test)]
     pub(crate) fn cut_power(&self) {
         self.checkpointer().stop();
     }
 
-    /// Runs `work`. If it finds corruption or a disk failure, raises the alarm that makes the node exit. A panic counts as
-    /// corruption of the database.
+    /// Runs `work`. If it finds corruption or a disk failure, raises the alarm that makes the node exit. A
+    /// panic counts as corruption of the database.
     fn with_alarm<T>(&self, work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
         catch_panic(work).map_err(|error| self.raise_alarm_for(error))
     }
 
-    /// Like [`Self::with_alarm`], but for work that also does I/O on other files, such as a backup. Only errors of the state
-    /// itself raise the alarm that makes the node exit.
+    /// Like [`Self::with_alarm`], but for work that also does I/O on other files, such as a backup. Only
+    /// errors of the state itself raise the alarm that makes the node exit.
     fn with_alarm_io<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         catch_panic(work).map_err(|error| match error.downcast::<StateError>() {
             Ok(error) => self.raise_alarm_for(error).into(),
@@ -507,8 +514,8 @@ impl Store {
         })
     }
 
-    /// Raises the alarm that makes the node exit, if `error` means corruption or a disk failure. Returns the error, with the
-    /// underlying cause that the state's file has recorded, if any.
+    /// Raises the alarm that makes the node exit, if `error` means corruption or a disk failure. Returns the
+    /// error, with the underlying cause that the state's file has recorded, if any.
     fn raise_alarm_for(&self, error: StateError) -> StateError {
         let error = error.with_cause(&self.handle().file);
         if let Some(damage) = error.damage_in(&self.path) {
@@ -526,8 +533,8 @@ impl Store {
         self.tables.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// Returns the newest tables and their range of readable revisions, for use in an async task. These tables never block: a
-    /// read that needs the disk fails with `StateError::NotInMemory`.
+    /// Returns the newest tables and their range of readable revisions, for use in an async task. These
+    /// tables never block: a read that needs the disk fails with `StateError::NotInMemory`.
     fn tables_in_memory(&self) -> Result<(Tables, Revisions), StateError> {
         let (tables, known) = &*self.tables.read().unwrap_or_else(PoisonError::into_inner);
         let tables = tables.in_memory();
@@ -539,8 +546,8 @@ impl Store {
         Ok((tables, revisions))
     }
 
-    /// Locks the table writer. Poisoning is ignored, because a panic under this lock already raises the corruption alarm, which
-    /// stops the node.
+    /// Locks the table writer. Poisoning is ignored, because a panic under this lock already raises the
+    /// corruption alarm, which stops the node.
     fn writer(&self) -> MutexGuard<'_, TableWriter> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -549,11 +556,12 @@ impl Store {
         self.checkpointer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the applied changes visible to readers, and starts a checkpoint early if many changes are only in memory.
+    /// Makes the applied changes visible to readers, and starts a checkpoint early if many changes are only
+    /// in memory.
     fn publish(&self, writer: &TableWriter, summary: StateSummary, admissions: Option<Tables>) {
         self.publish_tables(writer);
-        // Publish `admissions` before the summary, which contains the applied index. A task that has waited for that index reads
-        // `admissions` next, and must find them up to date.
+        // Publish `admissions` before the summary, which contains the applied index. A task that has waited
+        // for that index reads `admissions` next, and must find them up to date.
         if let Some(admissions) = admissions {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = (admissions, OnceLock::new());
         }
@@ -572,8 +580,8 @@ impl Store {
             let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *published, (tables, OnceLock::new()))
         };
-        // Drop the old tables outside the lock, because dropping them can be slow: it may free a layer of changes, or close a
-        // database file that was replaced.
+        // Drop the old tables outside the lock, because dropping them can be slow: it may free a layer of
+        // changes, or close a database file that was replaced.
         drop(old);
     }
 
@@ -583,9 +591,9 @@ impl Store {
         *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
     }
 
-    /// Syncs the data directory, to make durable the rename of a new file over the old state file. `old` is the handle of that
-    /// old file. If the sync fails, `old` is leaked instead of closed. Closing would truncate the old file, and a power cut
-    /// could still undo the rename and bring that file back.
+    /// Syncs the data directory, to make durable the rename of a new file over the old state file. `old` is
+    /// the handle of that old file. If the sync fails, `old` is leaked instead of closed. Closing would
+    /// truncate the old file, and a power cut could still undo the rename and bring that file back.
     fn sync_replacement(&self, old: Arc<Handle>) -> io::Result<()> {
         self.disk.sync_dir(disk::parent(&self.path)).inspect_err(|_| std::mem::forget(old))
     }
@@ -598,8 +606,8 @@ impl Store {
     }
 }
 
-/// Starts a thread that runs `work` at each `interval`, and whenever `trigger` fires. A corrupt page can make `work` panic, so a
-/// panic raises the corruption alarm, which makes the node exit.
+/// Starts a thread that runs `work` at each `interval`, and whenever `trigger` fires. A corrupt page can make
+/// `work` panic, so a panic raises the corruption alarm, which makes the node exit.
 fn start_periodic(
     store: &Arc<Store>,
     name: &str,

@@ -1,9 +1,9 @@
 //! Implements watches, which report each change in a range of keys once and in order.
 //!
-//! A watch gets its changes in one of two ways. An up-to-date watch is registered for live delivery: one thread reads the
-//! applied changes, and puts them into the inbox (a queue) of each registered watch's stream. A watch that begins at an old
-//! revision, or whose client does not keep up, is not registered. It reads the stored history of changes at its client's speed,
-//! and registers once it has caught up.
+//! A watch gets its changes in one of two ways. An up-to-date watch is registered for live delivery: one
+//! thread reads the applied changes, and puts them into the inbox (a queue) of each registered watch's
+//! stream. A watch that begins at an old revision, or whose client does not keep up, is not registered. It
+//! reads the stored history of changes at its client's speed, and registers once it has caught up.
 //!
 //! # Invariants
 //!
@@ -46,7 +46,8 @@ use crate::testing::planted::{self, Bug};
 /// The number of watches that may read the history at once. Each read occupies a core.
 const HISTORY_READERS_MAX_COUNT: usize = 2;
 
-/// Bytes of events that a stream may hold regardless of the node's memory budget, so that small events never wait behind large ones.
+/// Bytes of events that a stream may hold regardless of the node's memory budget, so that small events never
+/// wait behind large ones.
 const UNCOUNTED_EVENTS_MAX_BYTES: usize = 4 * 1024;
 
 /// Selects the changes that a watch reports: a range of keys, and whether to report puts and deletions.
@@ -78,13 +79,15 @@ impl Watched {
 /// What a stream of watches reports to its client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notification {
-    /// The next events of the watch `id`. With these events, the watch has reported all changes up to the revision `up_to`.
+    /// The next events of the watch `id`. With these events, the watch has reported all changes up to the
+    /// revision `up_to`.
     Changes { id: i64, events: Vec<Event>, up_to: Revision },
-    /// The next revision of the watch `id` has too many events to hold in memory at once. The caller must read them with
-    /// [`WatchStream::chunks`] before it asks for the next notification, and must remove the watch if that read fails.
+    /// The next revision of the watch `id` has too many events to hold in memory at once. The caller must
+    /// read them with [`WatchStream::chunks`] before it asks for the next notification, and must remove the
+    /// watch if that read fails.
     Large { id: i64, large: LargeRevision },
-    /// The watch `id` has ended, because a compaction removed changes that it had not reported yet. A new watch can begin at the
-    /// revision `oldest`.
+    /// The watch `id` has ended, because a compaction removed changes that it had not reported yet. A new
+    /// watch can begin at the revision `oldest`.
     Compacted { id: i64, oldest: Revision },
     /// All watches have reported all changes up to this revision.
     Progress { revision: Revision },
@@ -94,15 +97,16 @@ pub enum Notification {
 pub(crate) struct WatchedState {
     state: Arc<OpenStore>,
     registry: Mutex<Registry>,
-    /// Set while a thread delivers changes to the registered watches, so that `notify` starts no second thread.
+    /// Set while a thread delivers changes to the registered watches, so that `notify` starts no second
+    /// thread.
     is_delivering: AtomicBool,
-    /// Notified whenever more revisions have been delivered to the registered watches. It wakes the streams that must catch up
-    /// before they can answer their client's request for a progress notification.
+    /// Notified whenever more revisions have been delivered to the registered watches. It wakes the streams
+    /// that must catch up before they can answer their client's request for a progress notification.
     notified: Notify,
     /// A watch holds one of these permits while it reads the history.
     readers: Arc<Semaphore>,
-    /// Counts the open watches: each holds a clone of this `Arc`. The registry cannot count them, because watches that are
-    /// catching up from the history are not registered.
+    /// Counts the open watches: each holds a clone of this `Arc`. The registry cannot count them, because
+    /// watches that are catching up from the history are not registered.
     open: Arc<()>,
     shared: SharedBytes,
     inboxes: Arc<Inboxes>,
@@ -138,9 +142,9 @@ impl Deref for WatchedState {
 struct Registry {
     /// The changes up to this revision have been delivered to all registered watchers.
     seen: Revision,
-    /// The newest revision that the delivering thread has begun to read. That thread reads a key's previous value only if an
-    /// already registered watcher wants it. So a new watcher that wants previous values can register only for revisions after
-    /// this one.
+    /// The newest revision that the delivering thread has begun to read. That thread reads a key's previous
+    /// value only if an already registered watcher wants it. So a new watcher that wants previous values can
+    /// register only for revisions after this one.
     reading: Revision,
     watchers: HashMap<u64, Watcher>,
     index: Index<u64>,
@@ -155,11 +159,11 @@ struct Watcher {
     inbox: Arc<Inbox>,
 }
 
-/// Starts a thread that delivers newly applied changes to the registered watches, unless such a thread is running or no watch is
-/// registered.
+/// Starts a thread that delivers newly applied changes to the registered watches, unless such a thread is
+/// running or no watch is registered.
 pub(crate) fn notify(state: &Arc<WatchedState>) {
-    // This runs after entries are applied, and must not wait for the registry's lock. If the lock is taken, assume that there
-    // are watches: the delivering thread checks again.
+    // This runs after entries are applied, and must not wait for the registry's lock. If the lock is taken,
+    // assume that there are watches: the delivering thread checks again.
     let is_unwatched = state.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
     if is_unwatched || state.is_delivering.swap(true, Ordering::AcqRel) {
         return;
@@ -173,8 +177,8 @@ pub(crate) fn notify(state: &Arc<WatchedState>) {
                 // The failed read has already raised the alarm that makes the node exit.
                 Err(_) => return,
             }
-            // Check once more for new revisions. If a write was applied while `is_delivering` was still set, no other thread was
-            // started to deliver it.
+            // Check once more for new revisions. If a write was applied while `is_delivering` was still set,
+            // no other thread was started to deliver it.
             let is_done = state.has_delivered(state.summary().revision());
             if is_done || state.is_delivering.swap(true, Ordering::AcqRel) {
                 return;
@@ -188,11 +192,11 @@ impl WatchedState {
         Arc::strong_count(&self.open) as u64 - 1
     }
 
-    /// Reads the next undelivered changes, and puts them into the inboxes of the registered watches. Returns false if there was
-    /// nothing to deliver, and true if the caller should call again.
+    /// Reads the next undelivered changes, and puts them into the inboxes of the registered watches. Returns
+    /// false if there was nothing to deliver, and true if the caller should call again.
     fn deliver_next(&self) -> Result<bool, StateError> {
-        // The store publishes new tables before it publishes their revision in its summary. So the tables that are read below
-        // include the revision `newest`.
+        // The store publishes new tables before it publishes their revision in its summary. So the tables
+        // that are read below include the revision `newest`.
         let newest = self.summary().revision();
         let from = {
             let mut registry = self.registry();
@@ -202,8 +206,8 @@ impl WatchedState {
             registry.reading = newest;
             registry.seen.next()
         };
-        // Read all changes, even those that no watch wants now. A new watch that needs no previous values may still register for
-        // them before they are delivered.
+        // Read all changes, even those that no watch wants now. A new watch that needs no previous values may
+        // still register for them before they are delivered.
         let interest = |change: Candidate<'_>| {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
@@ -226,7 +230,8 @@ impl WatchedState {
         };
         #[cfg(madsim)]
         let filled = planted::lost_by(Bug::WatchNotWoken, filled);
-        // The streams are woken from one task instead of this thread, so that a connection can send their events together.
+        // The streams are woken from one task instead of this thread, so that a connection can send their
+        // events together.
         if !filled.is_empty() {
             tokio::spawn(async move { filled.iter().for_each(|inbox| inbox.filled.notify_one()) });
         }
@@ -249,8 +254,8 @@ impl WatchedState {
 }
 
 impl Watcher {
-    /// Puts a delivery into this watcher's inbox, and returns whether it fitted. If the inbox was empty, it is added to
-    /// `filled`, the list of inboxes whose streams must be woken.
+    /// Puts a delivery into this watcher's inbox, and returns whether it fitted. If the inbox was empty, it
+    /// is added to `filled`, the list of inboxes whose streams must be woken.
     fn receive(&self, delivery: Delivery, filled: &mut Vec<Arc<Inbox>>) -> bool {
         let mut queue = self.inbox.queue();
         if queue.is_empty() {
@@ -272,10 +277,12 @@ impl Registry {
         self.matching(change).any(|(_, watcher)| watcher.watched.with_previous)
     }
 
-    /// Puts changes into the inboxes of the watchers that want them. Returns the inboxes that were empty, whose streams must be woken.
+    /// Puts changes into the inboxes of the watchers that want them. Returns the inboxes that were empty,
+    /// whose streams must be woken.
     ///
-    /// For each revision, it builds a temporary list with one item for each change and each watcher that wants that change. If
-    /// the list exceeds `list_max_bytes`, all watchers are unregistered, and must read the history instead.
+    /// For each revision, it builds a temporary list with one item for each change and each watcher that
+    /// wants that change. If the list exceeds `list_max_bytes`, all watchers are unregistered, and must read
+    /// the history instead.
     fn deliver(&mut self, changes: &[Changed], up_to: Revision, list_max_bytes: usize) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
@@ -310,9 +317,9 @@ impl Registry {
         filled
     }
 
-    /// Notifies the watchers of a revision that is too large for memory. Instead of events, each watcher gets the positions of
-    /// the first and last change that concern it, and must read those changes itself. Returns the inboxes whose streams must be
-    /// woken.
+    /// Notifies the watchers of a revision that is too large for memory. Instead of events, each watcher gets
+    /// the positions of the first and last change that concern it, and must read those changes itself.
+    /// Returns the inboxes whose streams must be woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &View) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         let mut behind = Vec::new();
@@ -328,8 +335,9 @@ impl Registry {
         filled
     }
 
-    /// Unregisters all watchers, and notifies each that it must continue by reading the stored history. That read also shows the
-    /// watcher whether its next changes are compacted. Returns the inboxes whose streams must be woken.
+    /// Unregisters all watchers, and notifies each that it must continue by reading the stored history. That
+    /// read also shows the watcher whether its next changes are compacted. Returns the inboxes whose streams
+    /// must be woken.
     fn unregister_all(&mut self) -> Vec<Arc<Inbox>> {
         let next = self.seen.next();
         let mut filled = Vec::new();
@@ -340,9 +348,9 @@ impl Registry {
         filled
     }
 
-    /// Registers a watcher for live delivery, and returns its number in the registry. Returns `None` if it is too late, because
-    /// the watcher's first revision was already delivered. For a watcher that wants previous values, it is also too late once
-    /// the delivering thread has begun to read that revision.
+    /// Registers a watcher for live delivery, and returns its number in the registry. Returns `None` if it is
+    /// too late, because the watcher's first revision was already delivered. For a watcher that wants
+    /// previous values, it is also too late once the delivering thread has begun to read that revision.
     fn add(&mut self, watcher: Watcher, newest: Revision) -> Option<u64> {
         if self.watchers.is_empty() {
             self.seen = self.seen.max(newest);

@@ -187,8 +187,8 @@ impl SimulatedDisk {
         self.lock().faults.set_due(When::Count(n), Due::Full);
     }
 
-    /// Drops from the system's memory, before the n-th read from now, what failed syncs did not write: readers see again
-    /// what is on disk.
+    /// Drops from the system's memory, before the n-th read from now, what failed syncs did not write:
+    /// readers see again what is on disk.
     pub fn drop_lost_at_read(&self, n: u64) {
         self.lock().faults.reads_until_drop = Some(n);
     }

@@ -38,8 +38,8 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, WithFiles) {
     (log, WithFiles(state))
 }
 
-/// A state whose forced snapshots are files. A node gets its last checkpoint instead, but the suite forces snapshots of entries
-/// that are in no checkpoint, and installs them elsewhere.
+/// A state whose forced snapshots are files. A node gets its last checkpoint instead, but the suite forces
+/// snapshots of entries that are in no checkpoint, and installs them elsewhere.
 struct WithFiles(StateMachine);
 
 impl RaftStateMachine<TypeConfig> for WithFiles {

@@ -274,12 +274,14 @@ pub fn has(bug: Bug) -> bool {
 
 static SKIPS_ASSERTIONS: AtomicBool = AtomicBool::new(false);
 
-/// Sets whether the runs that have a planted bug skip the assertions that would stop it. This applies to all threads.
+/// Sets whether the runs that have a planted bug skip the assertions that would stop it. This applies to all
+/// threads.
 pub fn skip_assertions(skips: bool) {
     SKIPS_ASSERTIONS.store(skips, Ordering::Relaxed);
 }
 
-/// Whether assertions must let this run's planted bug pass, so that it reaches the simulation's own invariants.
+/// Whether assertions must let this run's planted bug pass, so that it reaches the simulation's own
+/// invariants.
 pub fn skips_assertions() -> bool {
     PLANTED.get().is_some() && SKIPS_ASSERTIONS.load(Ordering::Relaxed)
 }

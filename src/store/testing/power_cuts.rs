@@ -204,11 +204,13 @@ impl Life {
     async fn open_and_check(&mut self) -> Result<(), String> {
         let mut store = Store::open(&self.disk)?;
         let found = checks::opened(&self.model, &mut store, &self.disk).await?;
-        // openraft purges a log that ends before an installed snapshot. That purge can survive a cut of this recovery.
+        // openraft purges a log that ends before an installed snapshot. That purge can survive a cut of this
+        // recovery.
         if found.applied > found.log_len {
             self.model.purge_asked = self.model.purge_asked.max(found.applied);
         }
-        // It also replaces a snapshot that lacks purged entries by the checkpoint, which removes the snapshot's file.
+        // It also replaces a snapshot that lacks purged entries by the checkpoint, which removes the
+        // snapshot's file.
         let purged = if found.applied > found.log_len { found.applied } else { found.purged };
         if found.snapshot < Some(purged) {
             self.model.snapshot = 0;

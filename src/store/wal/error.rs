@@ -35,7 +35,8 @@ fn what_to_do(damage: &StorageFault) -> String {
     if !damage.is_corruption() {
         return String::new();
     }
-    // `damage.file` is either a segment in the log's directory, or that directory itself. Only a segment has an extension.
+    // `damage.file` is either a segment in the log's directory, or that directory itself. Only a segment has
+    // an extension.
     let log_dir = if damage.file.extension().is_some() { disk::parent(&damage.file) } else { &damage.file };
     format!(". {}", corruption::what_to_do(disk::parent(log_dir)))
 }

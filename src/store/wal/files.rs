@@ -1,16 +1,17 @@
-//! Manages the Raft log's files for the writer thread: the segment file that is being written to, and the files that will become
-//! segments.
+//! Manages the Raft log's files for the writer thread: the segment file that is being written to, and the
+//! files that will become segments.
 //!
-//! A new file is filled with zeros in advance, and is reused once all of its entries are purged. So a sync never has to update
-//! the file's length or allocate its blocks. If the log's writes are large, the zeros cost more than they save, so a new file's
-//! space is allocated without them.
+//! A new file is filled with zeros in advance, and is reused once all of its entries are purged. So a sync
+//! never has to update the file's length or allocate its blocks. If the log's writes are large, the zeros
+//! cost more than they save, so a new file's space is allocated without them.
 //!
 //! # Invariants
 //!
-//! - A write that does not fit into the current segment goes to the next one. Before that, the next segment's header is synced,
-//!   and then a `Close` record is synced in the current segment.
-//! - The next segment is prepared in steps of [`FILL_STEP_BYTES`] while the writer is idle. If the writer is never idle, the
-//!   steps run between writes. If a write is waiting for the segment, the rest of the file is filled with a single sync.
+//! - A write that does not fit into the current segment goes to the next one. Before that, the next segment's
+//!   header is synced, and then a `Close` record is synced in the current segment.
+//! - The next segment is prepared in steps of [`FILL_STEP_BYTES`] while the writer is idle. If the writer is
+//!   never idle, the steps run between writes. If a write is waiting for the segment, the rest of the file is
+//!   filled with a single sync.
 //! - Segments are small while the log is short, and also if the disk is small.
 
 use std::io;
@@ -31,36 +32,38 @@ use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
 use crate::types::LogId;
 
-/// Whether this is a test or simulation build. Such builds use small segments, so that they go through many of them.
+/// Whether this is a test or simulation build. Such builds use small segments, so that they go through many
+/// of them.
 const IS_TEST: bool = cfg!(any(test, madsim));
 
-/// The length of the first segment. A new segment file is normally twice as long as the previous segment, up to `SEGMENT_MAX_BYTES`.
+/// The length of the first segment. A new segment file is normally twice as long as the previous segment, up
+/// to `SEGMENT_MAX_BYTES`.
 const SEGMENT_MIN_BYTES: u64 = if IS_TEST { 32 << 10 } else { 1 << 20 };
 const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
 
-/// A new segment file takes at most 1/N of the free disk space, where N is this number. It may take more to reach
-/// `SEGMENT_MIN_BYTES`, or to fit a large write.
+/// A new segment file takes at most 1/N of the free disk space, where N is this number. It may take more to
+/// reach `SEGMENT_MIN_BYTES`, or to fit a large write.
 const SEGMENT_ROOM_DIVISOR: u64 = 32;
 
-/// A segment file is created ahead of time, or kept for reuse, only if the free disk space is at least this many times the
-/// file's length.
+/// A segment file is created ahead of time, or kept for reuse, only if the free disk space is at least this
+/// many times the file's length.
 const SEGMENT_ROOM_FACTOR: u64 = 8;
 
-/// Bytes of a new file that are filled with zeros and synced in one step. A change to the log that arrives during a step has to
-/// wait for it.
+/// Bytes of a new file that are filled with zeros and synced in one step. A change to the log that arrives
+/// during a step has to wait for it.
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
-/// If the log's writes are at least this long on average, a new file is allocated instead of filled with zeros. The zeros would
-/// double the bytes that the log writes. Without the zeros, each sync must also update the file's metadata, but that cost is
-/// small compared with a write of this length.
+/// If the log's writes are at least this long on average, a new file is allocated instead of filled with
+/// zeros. The zeros would double the bytes that the log writes. Without the zeros, each sync must also update
+/// the file's metadata, but that cost is small compared with a write of this length.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
 
-/// The number of writes over which the moving average of write lengths is taken. After one write of a maximum-size value, 30
-/// small writes bring the average back below `LARGE_WRITE_BYTES`.
+/// The number of writes over which the moving average of write lengths is taken. After one write of a
+/// maximum-size value, 30 small writes bring the average back below `LARGE_WRITE_BYTES`.
 const MEAN_WRITES_COUNT: u64 = 16;
 
-/// The maximum number of purged segment files that are kept for reuse. Reusing a file saves filling a new one with zeros. With
-/// the default settings, the log needs fewer new segments than this between two purges.
+/// The maximum number of purged segment files that are kept for reuse. Reusing a file saves filling a new one
+/// with zeros. With the default settings, the log needs fewer new segments than this between two purges.
 const SPARES_MAX_COUNT: usize = if IS_TEST { 4 } else { 12 };
 
 /// The file name extension of a segment. Must stay stable.
@@ -72,8 +75,8 @@ const UNFINISHED: &str = "new";
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// A random number that identifies this run of the process, and is part of each record's checksum. So leftover bytes from an
-    /// earlier run's write are never mistaken for a part of a new write.
+    /// A random number that identifies this run of the process, and is part of each record's checksum. So
+    /// leftover bytes from an earlier run's write are never mistaken for a part of a new write.
     process: u64,
     buffer: WriteBuffer,
     current: Arc<Segment>,
@@ -88,21 +91,23 @@ pub(super) struct Files {
     spares: Vec<Unfinished>,
     /// The file that will be the next segment.
     unfinished: Option<Unfinished>,
-    /// Whether preparing the next segment was deferred for lack of disk space or file descriptors. The writer tries again later.
+    /// Whether preparing the next segment was deferred for lack of disk space or file descriptors. The writer
+    /// tries again later.
     is_next_deferred: bool,
-    /// The maximum length of a new segment file, unless a large write needs more. It drops to `SEGMENT_MIN_BYTES` when an
-    /// urgently needed file does not fit onto the disk. The next attempt is then short even if the system reports plenty of free
-    /// space.
+    /// The maximum length of a new segment file, unless a large write needs more. It drops to
+    /// `SEGMENT_MIN_BYTES` when an urgently needed file does not fit onto the disk. The next attempt is then
+    /// short even if the system reports plenty of free space.
     next_max_bytes: u64,
-    /// The highest number that is used as a file name in the log's directory. A new file gets the next number.
+    /// The highest number that is used as a file name in the log's directory. A new file gets the next
+    /// number.
     last_file_number: u64,
     mark: Mark,
     sync_reporter: SyncReporter,
     _lock: DirLock,
 }
 
-/// Reports progress to the monitor that detects stalled syncs. Preparing a segment takes several syncs, which the monitor would
-/// otherwise mistake for one stalled sync.
+/// Reports progress to the monitor that detects stalled syncs. Preparing a segment takes several syncs, which
+/// the monitor would otherwise mistake for one stalled sync.
 #[derive(Default)]
 struct SyncReporter(Option<Arc<Watermarks>>);
 
@@ -114,8 +119,8 @@ impl SyncReporter {
     }
 }
 
-/// Whether the commit marker after the last write is missing, written or synced. The marker is an empty write which proves that
-/// the write before it is on disk.
+/// Whether the commit marker after the last write is missing, written or synced. The marker is an empty write
+/// which proves that the write before it is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     Missing,
@@ -144,8 +149,8 @@ fn number_in(path: &Path) -> u64 {
 }
 
 impl Files {
-    /// Locks the directory `dir` and opens the log in it, or creates an empty log if there is none. Reads and verifies all
-    /// segments, and returns the files with a catalog of the entries in them.
+    /// Locks the directory `dir` and opens the log in it, or creates an empty log if there is none. Reads and
+    /// verifies all segments, and returns the files with a catalog of the entries in them.
     pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(Self, LogCatalog), OpenLogError> {
         let failed = |source| OpenLogError::Io { path: dir.to_owned(), source };
         disk.create_dir_all(dir).map_err(failed)?;
@@ -159,8 +164,8 @@ impl Files {
             create(&**disk, dir).map_err(failed)?;
             info!(path = %dir.display(), "created a new log");
         }
-        // Sync the directory and its parent, because the previous process may have died before the names of the log's files and
-        // directory were durable.
+        // Sync the directory and its parent, because the previous process may have died before the names of
+        // the log's files and directory were durable.
         disk.sync_dir(dir).and_then(|()| disk.sync_dir(disk::parent(dir))).map_err(failed)?;
 
         let (segments, _) = list(&**disk, dir).map_err(failed)?;
@@ -209,16 +214,17 @@ impl Files {
         Ok((files, catalog))
     }
 
-    /// Connects these files to the monitor in `watermarks` that detects stalled syncs. A write that needs several syncs then
-    /// reports progress after each step, so it is not mistaken for a stall.
+    /// Connects these files to the monitor in `watermarks` that detects stalled syncs. A write that needs
+    /// several syncs then reports progress after each step, so it is not mistaken for a stall.
     pub(super) fn watched_by(self, watermarks: Arc<Watermarks>) -> Self {
         Self { sync_reporter: SyncReporter(Some(watermarks)), ..self }
     }
 
-    /// Writes the log's last write to disk again, from the bytes that were verified at startup, and adds a commit marker after it.
+    /// Writes the log's last write to disk again, from the bytes that were verified at startup, and adds a
+    /// commit marker after it.
     ///
-    /// That write may not be durable: the previous process may have died before syncing it, or because the sync failed. After a
-    /// failed sync, the page cache may hold bytes that never reach the disk.
+    /// That write may not be durable: the previous process may have died before syncing it, or because the
+    /// sync failed. After a failed sync, the page cache may hold bytes that never reach the disk.
     fn rewrite_last_write(&mut self, catalog: &LogCatalog, last: &LastWrite) -> io::Result<()> {
         in_place(&*self.disk, &self.dir, || last.segment.file.write_all_at(last.begins, &last.bytes))?;
         last.segment.file.sync_data()?;
@@ -228,9 +234,9 @@ impl Files {
         self.write_commit_marker(catalog.committed, Durability::Synced)
     }
 
-    /// Appends records to the log in one disk write. The callback `fill` adds the records to the write's buffer. If they do not
-    /// fit into the current segment, that segment is closed, and `fill` is called again for the next one. If the write is the
-    /// first in its segment, it begins with the record `start`.
+    /// Appends records to the log in one disk write. The callback `fill` adds the records to the write's
+    /// buffer. If they do not fit into the current segment, that segment is closed, and `fill` is called
+    /// again for the next one. If the write is the first in its segment, it begins with the record `start`.
     pub(super) fn write(
         &mut self,
         start: &Start,
@@ -263,7 +269,8 @@ impl Files {
             self.sync_reporter.note_progress();
             self.current = self.next.take().expect("it was made above");
             self.at = SECTOR_BYTES;
-            // Allow the next segment to be prepared ahead of time again, because the disk may have space for it by now.
+            // Allow the next segment to be prepared ahead of time again, because the disk may have space for
+            // it by now.
             self.is_next_deferred = false;
             self.begun.push(Arc::clone(&self.current));
         }
@@ -308,13 +315,14 @@ impl Files {
         Ok(())
     }
 
-    /// Whether the last write still lacks its commit marker. The marker is an empty write which proves that the write before it
-    /// is on disk.
+    /// Whether the last write still lacks its commit marker. The marker is an empty write which proves that
+    /// the write before it is on disk.
     pub(super) fn is_unmarked(&self) -> bool {
         self.mark == Mark::Missing
     }
 
-    /// Whether the commit marker after the last write is missing or not yet synced, so that it may be absent after a power cut.
+    /// Whether the commit marker after the last write is missing or not yet synced, so that it may be absent
+    /// after a power cut.
     pub(super) fn is_mark_unsynced(&self) -> bool {
         self.mark != Mark::Synced
     }
@@ -329,28 +337,30 @@ impl Files {
         std::mem::take(&mut self.begun)
     }
 
-    /// Whether the next segment should be prepared now: it does not exist yet, and was not deferred for lack of disk space or
-    /// file descriptors.
+    /// Whether the next segment should be prepared now: it does not exist yet, and was not deferred for lack
+    /// of disk space or file descriptors.
     pub(super) fn wants_next(&self) -> bool {
         self.next.is_none() && !self.is_next_deferred
     }
 
-    /// Whether preparing the next segment has become urgent, because the current segment may fill up before the writer is next
-    /// idle. The preparation's steps must then run between writes.
+    /// Whether preparing the next segment has become urgent, because the current segment may fill up before
+    /// the writer is next idle. The preparation's steps must then run between writes.
     pub(super) fn is_next_late(&self) -> bool {
         let left = self.unfinished.as_ref().map_or(self.current.length, |new| new.length - new.filled);
         self.wants_next() && 2 * left > self.current.length - self.at
     }
 
-    /// Allows another attempt to prepare the next segment, after one was deferred for lack of disk space or file descriptors.
+    /// Allows another attempt to prepare the next segment, after one was deferred for lack of disk space or
+    /// file descriptors.
     pub(super) fn try_again(&mut self) {
         self.is_next_deferred = false;
     }
 
-    /// Does one step of preparing the next segment. A new file is at least `least_bytes` long, but a reused file may be shorter.
+    /// Does one step of preparing the next segment. A new file is at least `least_bytes` long, but a reused
+    /// file may be shorter.
     ///
-    /// If the file does not fit onto the disk, it is removed. With `Need::Later`, the preparation is then deferred. With
-    /// `Need::Now`, the next calls try these in order:
+    /// If the file does not fit onto the disk, it is removed. With `Need::Later`, the preparation is then
+    /// deferred. With `Need::Now`, the next calls try these in order:
     ///
     /// - a reused file
     /// - a shorter file
@@ -366,8 +376,8 @@ impl Files {
             }
             stepped => return stepped,
         };
-        // Remove the file that did not fit, and sync its removal. Its header may already hold the next segment's number, and two
-        // files must not have the same number after a power cut.
+        // Remove the file that did not fit, and sync its removal. Its header may already hold the next
+        // segment's number, and two files must not have the same number after a power cut.
         if let Some(failed) = self.unfinished.take() {
             disk::remove_if_there(&*self.disk, &failed.path)?;
             self.disk.sync_dir(&self.dir)?;
@@ -414,12 +424,13 @@ impl Files {
         Ok(())
     }
 
-    /// Keeps the files of purged segments for reuse, and removes those that are not needed or are still being read.
+    /// Keeps the files of purged segments for reuse, and removes those that are not needed or are still being
+    /// read.
     pub(super) fn recycle(&mut self, segments: Vec<Arc<Segment>>) {
         for segment in segments {
             let path = segment.path.clone();
-            // Reuse the file only if this is the last reference to its segment. A reader may hold another, and the file must not
-            // change while it is read.
+            // Reuse the file only if this is the last reference to its segment. A reader may hold another,
+            // and the file must not change while it is read.
             let spare = Arc::into_inner(segment).filter(|segment| self.has_use_for(segment));
             match spare.and_then(|segment| Unfinished::filled(&segment).retired().ok()) {
                 Some(spare) => self.spares.push(spare),
@@ -442,16 +453,17 @@ pub(super) enum Durability {
     Unsynced,
 }
 
-/// How urgently the next segment is needed: `Now` if a write is waiting for it, or `Later` if it is prepared ahead of time.
+/// How urgently the next segment is needed: `Now` if a write is waiting for it, or `Later` if it is prepared
+/// ahead of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Now,
     Later,
 }
 
-/// Runs `write`, which overwrites existing bytes of a segment, and retries it if the disk is full. Before the retry, it frees
-/// the disk space that was reserved for emergencies. This is needed on copy-on-write file systems, where even an overwrite takes
-/// free space.
+/// Runs `write`, which overwrites existing bytes of a segment, and retries it if the disk is full. Before the
+/// retry, it frees the disk space that was reserved for emergencies. This is needed on copy-on-write file
+/// systems, where even an overwrite takes free space.
 fn in_place(disk: &dyn Disk, dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     disk::with_room(write, || disk.free_emergency_reserve(disk::parent(dir)))
 }
@@ -479,16 +491,17 @@ impl Unfinished {
         Ok(Self { path, file, length: least_bytes.next_multiple_of(PAGE_BYTES), filled: 0 })
     }
 
-    /// Takes over an existing segment's file as a future segment. The file already has its full length, so it needs no filling
-    /// with zeros.
+    /// Takes over an existing segment's file as a future segment. The file already has its full length, so it
+    /// needs no filling with zeros.
     fn filled(segment: &Segment) -> Self {
         let Segment { path, file, length, .. } = segment;
         Self { path: path.clone(), file: Arc::clone(file), length: *length, filled: *length }
     }
 
-    /// Marks the file of a purged segment as unused in its header, so that the next startup does not read its records. Reading
-    /// them could stop the node over harmless corruption, because the background check for corruption (the scrub) skips such
-    /// spare files. The header is not synced: if the mark is lost, the next startup merely reads the file needlessly.
+    /// Marks the file of a purged segment as unused in its header, so that the next startup does not read its
+    /// records. Reading them could stop the node over harmless corruption, because the background check for
+    /// corruption (the scrub) skips such spare files. The header is not synced: if the mark is lost, the next
+    /// startup merely reads the file needlessly.
     fn retired(self) -> io::Result<Self> {
         self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
         Ok(self)
@@ -510,8 +523,8 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Allocates disk space for the rest of the file, without writing zeros. If the file system does not support that, fills the
-    /// next part with zeros instead.
+    /// Allocates disk space for the rest of the file, without writing zeros. If the file system does not
+    /// support that, fills the next part with zeros instead.
     fn allocate(&mut self, need: Need) -> io::Result<()> {
         match self.file.allocate(self.filled, self.length - self.filled) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return self.fill(need),
@@ -522,8 +535,8 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Turns the file into a segment: writes and syncs `header`, and then durably renames the file if it lacks the `.segment`
-    /// extension. So a file gets that extension only when it is complete.
+    /// Turns the file into a segment: writes and syncs `header`, and then durably renames the file if it
+    /// lacks the `.segment` extension. So a file gets that extension only when it is complete.
     fn finish(
         &mut self,
         disk: &dyn Disk,

@@ -24,11 +24,11 @@ pub(crate) struct Ends<'s> {
     pub(crate) applied: Option<LogId>,
 }
 
-/// Appends a membership entry that makes `node_id` the only member, followed by one entry for each of `requests`. Returns the ID
-/// of the membership entry.
+/// Appends a membership entry that makes `node_id` the only member, followed by one entry for each of
+/// `requests`. Returns the ID of the membership entry.
 ///
-/// The entries get a new term, which is higher than the stored vote's term and all terms in the log. A vote for the new term is
-/// stored in the same atomic write.
+/// The entries get a new term, which is higher than the stored vote's term and all terms in the log. A vote
+/// for the new term is stored in the same atomic write.
 pub(crate) fn append_sole_member(
     path: &Path,
     ends: Ends<'_>,
@@ -54,8 +54,8 @@ pub(crate) fn append_sole_member(
     let (mut files, catalog) = Files::open(&disk, path)?;
     let written = files.write(&catalog.start, catalog.committed, Durability::Synced, &mut |write| {
         write.put(RecordKind::Vote, &vote);
-        // The state may be ahead of the log if it was installed from a snapshot. In that case, purge the log up to the last
-        // applied entry, so that the new entries follow without a gap.
+        // The state may be ahead of the log if it was installed from a snapshot. In that case, purge the log
+        // up to the last applied entry, so that the new entries follow without a gap.
         if let Some(applied) = applied.filter(|applied| Some(*applied) > log.last) {
             write.put(RecordKind::Purge, &applied);
         }

@@ -37,16 +37,16 @@ use crate::types::{Entry, LogId, Vote};
 /// The unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
-/// The size of a page in the operating system's page cache. To change only a part of an uncached page, the system must first
-/// read the page from disk.
+/// The size of a page in the operating system's page cache. To change only a part of an uncached page, the
+/// system must first read the page from disk.
 const PAGE_BYTES: u64 = 4096;
 
 /// The length of a record's frame, which holds its length, checksum and kind.
 const FRAME_BYTES: usize = 9;
 
-/// The length of the two fixed-size fields at the start of a write's first record, its head. One is a random number that
-/// identifies the writing process, and the other is the total length of the write's other records. The ID of the last committed
-/// entry follows them.
+/// The length of the two fixed-size fields at the start of a write's first record, its head. One is a random
+/// number that identifies the writing process, and the other is the total length of the write's other
+/// records. The ID of the last committed entry follows them.
 const HEAD_FIXED_BYTES: usize = 12;
 
 const MAGIC: [u8; 8] = *b"aspenlog";
@@ -57,7 +57,8 @@ const HEADER_BYTES: usize = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum RecordKind {
-    /// The first record of each write. It holds the total length of the write's other records, and the ID of the last committed entry.
+    /// The first record of each write. It holds the total length of the write's other records, and the ID of
+    /// the last committed entry.
     Head = 1,
     /// An [`Entry`].
     Entry = 2,
@@ -73,8 +74,8 @@ pub(super) enum RecordKind {
     Close = 7,
 }
 
-/// The record at the start of each segment, which holds the log's state at that point: the vote, the last purged entry and the
-/// next index. Each segment repeats this state, because earlier segments may be purged.
+/// The record at the start of each segment, which holds the log's state at that point: the vote, the last
+/// purged entry and the next index. Each segment repeats this state, because earlier segments may be purged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(super) vote: Option<Vote>,
@@ -112,17 +113,19 @@ impl Location {
 /// The header of a segment, which is its first sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The segment's sequence number, counted from 1. It is [`Self::UNUSED`] in a file that waits to be reused.
+    /// The segment's sequence number, counted from 1. It is [`Self::UNUSED`] in a file that waits to be
+    /// reused.
     pub(super) number: u64,
-    /// A random number that is generated for each new segment and is part of its checksums. So old records in a reused file fail
-    /// their checksums.
+    /// A random number that is generated for each new segment and is part of its checksums. So old records in
+    /// a reused file fail their checksums.
     pub(super) salt: u64,
     /// The file's length in bytes.
     pub(super) length: u64,
 }
 
 impl Header {
-    /// The value of `number` in a file that holds no part of the log and waits to be reused. Must stay stable.
+    /// The value of `number` in a file that holds no part of the log and waits to be reused. Must stay
+    /// stable.
     pub(super) const UNUSED: u64 = 0;
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -186,7 +189,8 @@ pub(super) struct WriteBuffer {
 }
 
 impl WriteBuffer {
-    /// Clears the buffer, and starts a new write with its head record. The write will be stored at the offset `at` of a segment.
+    /// Clears the buffer, and starts a new write with its head record. The write will be stored at the offset
+    /// `at` of a segment.
     pub(super) fn begin(&mut self, segment_seed: u32, at: u64, process: u64, committed: Option<LogId>) {
         self.bytes.clear();
         (self.at, self.segment_seed) = (at, segment_seed);
@@ -209,13 +213,14 @@ impl WriteBuffer {
         Location { offset, bytes: as_u32((self.bytes.len() - from) as u64), seed: self.seed }
     }
 
-    /// Whether the write has no records besides its head. On disk, such a write would be a commit marker, which only proves that
-    /// the earlier writes are durable.
+    /// Whether the write has no records besides its head. On disk, such a write would be a commit marker,
+    /// which only proves that the earlier writes are durable.
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.len() == self.head_bytes
     }
 
-    /// Fills in the lengths and the checksum of the write's head. Returns the offset in the segment of the first sector after the write.
+    /// Fills in the lengths and the checksum of the write's head. Returns the offset in the segment of the
+    /// first sector after the write.
     pub(super) fn finish(&mut self) -> u64 {
         let records = as_u32((self.bytes.len() - self.head_bytes) as u64);
         let length_at = FRAME_BYTES + HEAD_FIXED_BYTES - 4;
@@ -224,8 +229,8 @@ impl WriteBuffer {
         (self.at + self.bytes.len() as u64).next_multiple_of(SECTOR_BYTES)
     }
 
-    /// Returns the write's bytes, padded with zeros to the end of the page. Without the padding, the operating system would
-    /// first have to read that page from disk, unless it is cached.
+    /// Returns the write's bytes, padded with zeros to the end of the page. Without the padding, the
+    /// operating system would first have to read that page from disk, unless it is cached.
     pub(super) fn padded(&mut self, segment_bytes: u64) -> &[u8] {
         let end = (self.at + self.bytes.len() as u64).next_multiple_of(PAGE_BYTES).min(segment_bytes);
         self.bytes.resize(as_len(end - self.at), 0);
@@ -233,7 +238,8 @@ impl WriteBuffer {
     }
 
     fn encode<T: Serialize>(&mut self, content: &T) {
-        // Use `to_io`, because postcard's `to_extend` would copy a large value byte by byte, through an iterator.
+        // Use `to_io`, because postcard's `to_extend` would copy a large value byte by byte, through an
+        // iterator.
         postcard::to_io(content, &mut self.bytes).expect("values that are stored always encode into memory");
     }
 
@@ -247,19 +253,20 @@ impl WriteBuffer {
     }
 }
 
-/// The decoded first record (head) of a disk write. It holds the total length of the write's other records, and the ID of the
-/// last committed entry.
+/// The decoded first record (head) of a disk write. It holds the total length of the write's other records,
+/// and the ID of the last committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) committed: Option<LogId>,
-    /// Two lengths in bytes: first that of the head record including its frame, and then that of all other records in the write.
+    /// Two lengths in bytes: first that of the head record including its frame, and then that of all other
+    /// records in the write.
     pub(super) bytes: (u32, u32),
     seed: u32,
 }
 
 impl Head {
-    /// Reads the head of the write that begins at `offset` in a segment, or returns `None` if no valid head is there. `bytes`
-    /// begins at that offset, and must be at least one sector long.
+    /// Reads the head of the write that begins at `offset` in a segment, or returns `None` if no valid head
+    /// is there. `bytes` begins at that offset, and must be at least one sector long.
     pub(super) fn find(bytes: &[u8], segment_seed: u32, offset: u64) -> Option<Self> {
         let (kind, content) = framed(bytes, segment_seed, offset).ok()?;
         let (fixed, committed) = content.split_at_checked(HEAD_FIXED_BYTES)?;
@@ -280,7 +287,8 @@ impl Head {
         (offset + u64::from(self.bytes.0) + u64::from(self.bytes.1)).next_multiple_of(SECTOR_BYTES)
     }
 
-    /// Verifies and decodes one record of this write. The record is at the start of `bytes`, and at `offset` in the segment.
+    /// Verifies and decodes one record of this write. The record is at the start of `bytes`, and at `offset`
+    /// in the segment.
     pub(super) fn record(&self, bytes: &[u8], offset: u64) -> Result<(Location, Record), RecordProblem> {
         let (kind, content) = framed(bytes, self.seed, offset)?;
         let bytes = as_u32((FRAME_BYTES + content.len()) as u64);
@@ -288,8 +296,8 @@ impl Head {
     }
 }
 
-/// Verifies and decodes the log entry in `bytes`, which the caller has read from `location`. Fails if the record is corrupt or
-/// is not an entry.
+/// Verifies and decodes the log entry in `bytes`, which the caller has read from `location`. Fails if the
+/// record is corrupt or is not an entry.
 pub(super) fn entry_at(location: Location, bytes: &[u8]) -> Result<Entry, RecordProblem> {
     let (kind, content) = framed(bytes, location.seed, u64::from(location.offset))?;
     match decode(kind, content)? {
@@ -313,7 +321,8 @@ pub(super) enum RecordProblem {
     Content(#[from] DecodeProblem),
 }
 
-/// Verifies the checksum of the record at the start of `bytes`, and returns the record's kind and undecoded content.
+/// Verifies the checksum of the record at the start of `bytes`, and returns the record's kind and undecoded
+/// content.
 fn framed(bytes: &[u8], seed: u32, offset: u64) -> Result<(u8, &[u8]), RecordProblem> {
     let (frame, behind) = bytes.split_first_chunk::<FRAME_BYTES>().ok_or(RecordProblem::Checksum)?;
     let [length @ .., c0, c1, c2, c3, kind] = *frame;
@@ -364,8 +373,8 @@ pub(crate) fn claim_newer(segment: &mut [u8]) {
     segment[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Decodes a fuzzer's bytes as the first write of a segment, and returns its records if it is intact. If `mend` is true, the
-/// checksums are corrected first, so that mutated input gets past them.
+/// Decodes a fuzzer's bytes as the first write of a segment, and returns its records if it is intact. If
+/// `mend` is true, the checksums are corrected first, so that mutated input gets past them.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write_for_fuzzing(mut bytes: Vec<u8>, mend: bool) -> Option<Vec<Record>> {
     let seed = Header { number: 1, salt: 0, length: 1 << 20 }.seed();

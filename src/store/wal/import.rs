@@ -1,4 +1,5 @@
-//! Creates a new log from the entries of another log. It writes the files directly, without the writer thread.
+//! Creates a new log from the entries of another log. It writes the files directly, without the writer
+//! thread.
 
 use std::io;
 use std::path::Path;
@@ -9,14 +10,16 @@ use super::format::{RecordKind, Start};
 use crate::files::disk::Disk;
 use crate::types::{Entry, LogId, Vote};
 
-/// A new log that is being filled with imported entries. The log must not be used unless [`Self::finish`] succeeds.
+/// A new log that is being filled with imported entries. The log must not be used unless [`Self::finish`]
+/// succeeds.
 pub(crate) struct LogImport {
     files: Files,
     start: Start,
 }
 
 impl LogImport {
-    /// Begins a new log whose first entry follows the entry `purged`. The directory `path` must not hold a log yet.
+    /// Begins a new log whose first entry follows the entry `purged`. The directory `path` must not hold a
+    /// log yet.
     pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -46,7 +49,8 @@ impl LogImport {
             }
         })?;
         self.start.next += entries.len() as u64;
-        // `Files` keeps a handle to each segment that it starts. Drop these handles, so that the files of full segments are closed.
+        // `Files` keeps a handle to each segment that it starts. Drop these handles, so that the files of
+        // full segments are closed.
         drop(self.files.take_begun());
         Ok(())
     }

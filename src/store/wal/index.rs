@@ -12,11 +12,12 @@ use crate::types::{Entry, LogId};
 /// Maps each entry to its segment and offset.
 #[derive(Debug, Default)]
 pub(super) struct LogCatalog {
-    /// The log's current vote, last purged entry and next index. They are written as the `Start` record of the next segment.
+    /// The log's current vote, last purged entry and next index. They are written as the `Start` record of
+    /// the next segment.
     pub(super) start: Start,
     pub(super) committed: Option<LogId>,
-    /// The location of each entry, in the order of their indexes and without gaps. The last entry's index is one less than
-    /// `start.next`.
+    /// The location of each entry, in the order of their indexes and without gaps. The last entry's index is
+    /// one less than `start.next`.
     entries: VecDeque<Stored>,
     /// The segments, whose numbers are consecutive.
     segments: VecDeque<Arc<Segment>>,
@@ -41,8 +42,8 @@ impl LogCatalog {
         self.segments.push_back(segment);
     }
 
-    /// Records the location of a new entry in the last segment. Returns false, and does nothing, if `index` is not the log's
-    /// next index.
+    /// Records the location of a new entry in the last segment. Returns false, and does nothing, if `index`
+    /// is not the log's next index.
     pub(super) fn append(&mut self, index: u64, location: Location) -> bool {
         let segment = self.segments.back().expect("a log has a segment").number;
         // The first entry of a log that is empty and was never purged may have any index.
@@ -68,7 +69,8 @@ impl LogCatalog {
         self.start.next = self.start.next.max(to.index + 1);
     }
 
-    /// Removes and returns the oldest segments if they no longer hold any entry. The last segment is always kept.
+    /// Removes and returns the oldest segments if they no longer hold any entry. The last segment is always
+    /// kept.
     pub(super) fn release(&mut self) -> Vec<Arc<Segment>> {
         let needed = self.entries.front().map_or(u64::MAX, |entry| entry.segment);
         let unneeded = self.segments.iter().take_while(|segment| segment.number < needed).count();
@@ -80,8 +82,8 @@ impl LogCatalog {
         self.start.next - self.entries.len() as u64
     }
 
-    /// Returns the locations of the first entries in `range`, grouped by segment. It includes as many entries as fit into
-    /// `max_bytes`, but at least one if `range` is not empty.
+    /// Returns the locations of the first entries in `range`, grouped by segment. It includes as many entries
+    /// as fit into `max_bytes`, but at least one if `range` is not empty.
     pub(super) fn locations(&self, range: &Range<u64>, max_bytes: usize) -> Vec<Run> {
         if range.is_empty() {
             return Vec::new();
@@ -116,8 +118,8 @@ impl LogCatalog {
         Arc::clone(self.segments.back().expect("a log has a segment"))
     }
 
-    /// Returns the first segment whose number is at least `number`, and the offset at which its synced writes end. The offset is
-    /// `u64::MAX` for every segment but the log's last.
+    /// Returns the first segment whose number is at least `number`, and the offset at which its synced writes
+    /// end. The offset is `u64::MAX` for every segment but the log's last.
     pub(super) fn segment_from(&self, number: u64) -> Option<(Arc<Segment>, u64)> {
         let segment = self.segments.iter().find(|segment| segment.number >= number)?;
         let is_last = self.segments.back().is_some_and(|last| last.number == segment.number);

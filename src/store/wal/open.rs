@@ -1,6 +1,7 @@
 //! Finds a log's files, and builds the in-memory view of a log that was just opened.
 //!
-//! A corrupt log is never repaired here, because a node that guesses about its log can lose entries that it has acknowledged.
+//! A corrupt log is never repaired here, because a node that guesses about its log can lose entries that it
+//! has acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use crate::files::corruption::StorageFault;
 use crate::files::disk::Disk;
 use crate::types::LogId;
 
-/// Whether the directory `path` holds at least one log segment. The segments are not verified, so the log may be corrupt.
+/// Whether the directory `path` holds at least one log segment. The segments are not verified, so the log may
+/// be corrupt.
 ///
 /// # Errors
 ///
@@ -22,8 +24,8 @@ pub fn exists(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(disk.exists(path)? && !files::list(disk, path)?.0.is_empty())
 }
 
-/// Lists the files in the log directory `path` that were still being prepared as segments when the node stopped or crashed. The
-/// next startup removes them.
+/// Lists the files in the log directory `path` that were still being prepared as segments when the node
+/// stopped or crashed. The next startup removes them.
 pub(crate) fn unfinished(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
     files::list(disk, path).map(|(_, unfinished)| unfinished).unwrap_or_default()
 }

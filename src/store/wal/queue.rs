@@ -16,7 +16,8 @@ use std::sync::mpsc;
 #[cfg(madsim)]
 use tokio::sync::mpsc;
 
-/// The sending end of the queue. After it is dropped, the writer thread writes the remaining changes and exits.
+/// The sending end of the queue. After it is dropped, the writer thread writes the remaining changes and
+/// exits.
 #[cfg(not(madsim))]
 pub(super) type Sender = mpsc::Sender<Queued>;
 #[cfg(madsim)]
@@ -27,8 +28,9 @@ type Receiver = mpsc::Receiver<Queued>;
 #[cfg(madsim)]
 type Receiver = mpsc::UnboundedReceiver<Queued>;
 
-/// How long the log's writer must be idle before it syncs the ID of the last committed entry to disk. If a crash loses that ID,
-/// the node learns it again from the leader. The interval is longer in tests, because they count the syncs.
+/// How long the log's writer must be idle before it syncs the ID of the last committed entry to disk. If a
+/// crash loses that ID, the node learns it again from the leader. The interval is longer in tests, because
+/// they count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
 /// The error for a closed queue: the log was dropped, so no more changes will arrive.
@@ -145,8 +147,8 @@ pub(super) enum LogChange {
         next: u64,
         ack: Ack,
     },
-    /// Removes the entries up to and including `to`. No caller waits until the purge is on disk: if a crash undoes it, the log
-    /// merely has some old entries again.
+    /// Removes the entries up to and including `to`. No caller waits until the purge is on disk: if a crash
+    /// undoes it, the log merely has some old entries again.
     Purge {
         to: LogId,
     },
@@ -167,7 +169,8 @@ impl LogChange {
         }
     }
 
-    /// Encodes this change as records in `write`. For an append, it also adds each entry's location to `locations`.
+    /// Encodes this change as records in `write`. For an append, it also adds each entry's location to
+    /// `locations`.
     pub(crate) fn put(&self, write: &mut WriteBuffer, locations: &mut Vec<Location>) {
         match self {
             Self::Append { entries, .. } => {

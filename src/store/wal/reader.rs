@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! A read for replication or for the state machine returns at most `MemorySizes::log_batch_bytes`, but at least one entry. The
-//! checksum of each record that is read from disk is verified.
+//! A read for replication or for the state machine returns at most `MemorySizes::log_batch_bytes`, but at
+//! least one entry. The checksum of each record that is read from disk is verified.
 
 use std::fmt::Debug;
 use std::io;
@@ -23,15 +23,18 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// What the log has at an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Slot {
-    /// The log has an entry with this ID at the index. This variant is also used for the last purged entry, whose ID is still known.
+    /// The log has an entry with this ID at the index. This variant is also used for the last purged entry,
+    /// whose ID is still known.
     Entry(LogId),
-    /// The entry at the index was purged, and so were later ones. The value is the ID of the last purged entry.
+    /// The entry at the index was purged, and so were later ones. The value is the ID of the last purged
+    /// entry.
     Before(LogId),
     /// The log ends before the index.
     Beyond,
 }
 
-/// A reader of the log. It is cheap to clone, and sees new entries as soon as the call that appends them returns.
+/// A reader of the log. It is cheap to clone, and sees new entries as soon as the call that appends them
+/// returns.
 #[derive(Clone, Debug)]
 pub struct DiskLogReader {
     shared: Arc<Shared>,
@@ -54,8 +57,8 @@ impl DiskLogReader {
         DurablePosition { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
     }
 
-    /// The ID of the last entry that is known to be committed. This is the value in memory, which may be ahead of the committed
-    /// ID on disk.
+    /// The ID of the last entry that is known to be committed. This is the value in memory, which may be
+    /// ahead of the committed ID on disk.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.shared.lock().view.committed
     }
@@ -85,8 +88,9 @@ impl DiskLogReader {
         })
     }
 
-    /// Returns the first entries in `range` that the log holds, up to `max_bytes` in total. The first entry is returned even if
-    /// it is larger. A read with a size limit may stop early, so the caller must read again for the rest.
+    /// Returns the first entries in `range` that the log holds, up to `max_bytes` in total. The first entry
+    /// is returned even if it is larger. A read with a size limit may stop early, so the caller must read
+    /// again for the rest.
     pub(crate) async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         let (on_disk, tail) = {
             let state = self.shared.lock();
@@ -94,8 +98,8 @@ impl DiskLogReader {
             let range = state.view.clamp(&range);
             let seam = state.view.tail_first().clamp(range.start, range.end);
             let on_disk = state.catalog.locations(&(range.start..seam), max_bytes);
-            // If the read has a size limit and begins on disk, it returns only entries from disk. The caller's next read gets
-            // the newer entries, which are in memory.
+            // If the read has a size limit and begins on disk, it returns only entries from disk. The
+            // caller's next read gets the newer entries, which are in memory.
             let with_tail = on_disk.is_empty() || max_bytes == usize::MAX;
             let tail =
                 if with_tail { state.view.read_tail(&(seam..range.end), max_bytes) } else { Vec::new() };
@@ -104,8 +108,8 @@ impl DiskLogReader {
         if on_disk.is_empty() {
             return Ok(tail);
         }
-        // These entries stay readable even if they are purged meanwhile, because `on_disk` holds their segments, and a segment's
-        // file is not reused while a reader holds it.
+        // These entries stay readable even if they are purged meanwhile, because `on_disk` holds their
+        // segments, and a segment's file is not reused while a reader holds it.
         let read = runtime::blocking(move || index::read(&on_disk)).await;
         let read = read
             .map_err(|error| StorageFault::of_io(&self.shared.path, FaultLocation::File, &error))
@@ -133,13 +137,13 @@ impl RaftLogReader<TypeConfig> for DiskLogReader {
         Ok(state.view.vote)
     }
 
-    /// Reads a limited batch of entries for replication. Fails if the range begins with purged entries, because a follower would
-    /// otherwise get entries that do not continue its log.
+    /// Reads a limited batch of entries for replication. Fails if the range begins with purged entries,
+    /// because a follower would otherwise get entries that do not continue its log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let max_bytes = self.shared.lock().memory.log_batch_bytes;
         let entries = self.read(start..end, max_bytes).await?;
-        // The check for purged entries comes after the read, because a purge may run during the read. If the purge removed the
-        // whole range, no entry was read, so the log's current first index is used.
+        // The check for purged entries comes after the read, because a purge may run during the read. If the
+        // purge removed the whole range, no entry was read, so the log's current first index is used.
         let first = match entries.first() {
             Some(entry) => entry.log_id.index,
             None => self.shared.lock().view.indexes().start,

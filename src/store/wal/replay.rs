@@ -5,11 +5,11 @@
 //! - If another write follows it, acknowledged records are corrupt.
 //! - If no write follows, the power failed during the write. It was never acknowledged, and is ignored.
 //!
-//! Once the last write is synced, an empty write called a commit marker is added after it (see `format`). So corruption of the
-//! last write is detected too.
+//! Once the last write is synced, an empty write called a commit marker is added after it (see `format`). So
+//! corruption of the last write is detected too.
 //!
-//! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. A `Close`
-//! record without a following segment therefore shows that a segment is missing.
+//! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written
+//! to. A `Close` record without a following segment therefore shows that a segment is missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,16 +34,17 @@ pub(super) struct Replayed {
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// A warning that the log does not end with a commit marker, the empty write that follows the last synced write. Either a crash
-/// tore the last write, or the last write was overwritten together with its marker. The two cases cannot be distinguished.
+/// A warning that the log does not end with a commit marker, the empty write that follows the last synced
+/// write. Either a crash tore the last write, or the last write was overwritten together with its marker. The
+/// two cases cannot be distinguished.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the log ends abruptly after entry {0}. After a crash or power failure during a write this is expected, and no acknowledged write is lost. Otherwise the end of the log was overwritten, and this node may have lost its last writes: check the disk"
 )]
 pub(crate) struct UnmarkedEnd(u64);
 
-/// The log's last intact write that holds records, with its segment, offset and bytes. A commit marker holds no records, so it
-/// does not count.
+/// The log's last intact write that holds records, with its segment, offset and bytes. A commit marker holds
+/// no records, so it does not count.
 pub(super) struct LastWrite {
     pub(super) segment: Arc<Segment>,
     pub(super) begins: u64,
@@ -61,8 +62,9 @@ struct Replay<'d> {
     invalid_files: Vec<StorageFault>,
 }
 
-/// Reads and verifies the log in `dir`, and builds the catalog of its entries. Each item of `files` is an open segment, or the
-/// error from opening it. If the log is corrupt or unreadable, returns the faults that were found.
+/// Reads and verifies the log in `dir`, and builds the catalog of its entries. Each item of `files` is an
+/// open segment, or the error from opening it. If the log is corrupt or unreadable, returns the faults that
+/// were found.
 pub(super) fn replay(
     dir: &Path,
     files: Vec<Result<Segment, StorageFault>>,
@@ -84,8 +86,8 @@ pub(super) fn replay(
             Err(newer_or_unreadable) => return Err(vec![newer_or_unreadable]),
         }
     }
-    // Keep only the newest segments with consecutive numbers, and treat those before a gap as purged. If they were not purged,
-    // `Replay::check` reports the missing entries.
+    // Keep only the newest segments with consecutive numbers, and treat those before a gap as purged. If they
+    // were not purged, `Replay::check` reports the missing entries.
     let mut run: Vec<Arc<Segment>> = Vec::new();
     while let Some((number, _)) = segments.last_key_value()
         && run.last().is_none_or(|above| above.number == number + 1)
@@ -125,8 +127,8 @@ pub(super) fn replay(
 }
 
 impl Replay<'_> {
-    /// Reads the consecutive segments of `run` into the catalog, until the log ends. Returns the following segment, which is
-    /// prepared but still empty, if there is one.
+    /// Reads the consecutive segments of `run` into the catalog, until the log ends. Returns the following
+    /// segment, which is prepared but still empty, if there is one.
     fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, StorageFault> {
         let mut run = run.into_iter().peekable();
         while let Some(segment) = run.next() {
@@ -144,8 +146,8 @@ impl Replay<'_> {
         Ok(None)
     }
 
-    /// Reads a segment's writes into the catalog, and records any corruption in `damage`. Returns whether the log continues in
-    /// the next segment.
+    /// Reads a segment's writes into the catalog, and records any corruption in `damage`. Returns whether the
+    /// log continues in the next segment.
     fn read_segment(
         &mut self,
         segment: &Arc<Segment>,
@@ -220,8 +222,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Detects missing segments, which checksums cannot reveal. Checks that the log has at least one write, begins right after
-    /// its last purged entry, and includes its last committed entry.
+    /// Detects missing segments, which checksums cannot reveal. Checks that the log has at least one write,
+    /// begins right after its last purged entry, and includes its last committed entry.
     fn check(&mut self) {
         if !self.damage.is_empty() {
             return;

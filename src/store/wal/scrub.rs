@@ -47,8 +47,8 @@ impl LogScrub {
         &self.shared.alarm
     }
 
-    /// Runs one step of the scrub: verifies the writes from `from` on, until the segment ends or the step reaches its limit on
-    /// bytes or time. Corruption raises the log's alarm, and is returned as the error.
+    /// Runs one step of the scrub: verifies the writes from `from` on, until the segment ends or the step
+    /// reaches its limit on bytes or time. Corruption raises the log's alarm, and is returned as the error.
     pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, StorageFault> {
         self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
     }
@@ -58,7 +58,8 @@ impl LogScrub {
         let Some((segment, end)) = self.shared.lock().catalog.segment_from(from.segment) else {
             return Ok(done);
         };
-        // If the segment of `from` was purged since the last step, start at the first write of the oldest remaining segment.
+        // If the segment of `from` was purged since the last step, start at the first write of the oldest
+        // remaining segment.
         let mut at = if segment.number == from.segment { from.offset } else { SECTOR_BYTES };
         segment.file.evict_cached(at, SCRUB_STEP_MAX_BYTES as u64);
         let until = Instant::now() + Duration::from_millis(SCRUB_STEP_MAX_MS);

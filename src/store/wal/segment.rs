@@ -1,7 +1,7 @@
 //! One segment: a file of a fixed length that holds a part of the log.
 //!
-//! The replay at startup, the scrub and the offline checks all read a segment sequentially, and verify each write in it. Single
-//! entries are read by their location.
+//! The replay at startup, the scrub and the offline checks all read a segment sequentially, and verify each
+//! write in it. Single entries are read by their location.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 use crate::files::disk::DiskFile;
 use crate::types::Entry;
 
-/// The size of the first read when a write is read back from a segment. The write's length is unknown until its head record is
-/// read. Most writes are shorter than this, and need no second read.
+/// The size of the first read when a write is read back from a segment. The write's length is unknown until
+/// its head record is read. Most writes are shorter than this, and need no second read.
 const READ_FIRST_BYTES: u64 = 4096;
 
 /// The maximum size of one read from a segment's file. A read is larger only if a single write or record is.
@@ -70,8 +70,8 @@ impl Segment {
         Ok(Self { number: header.number, length: header.length, seed: header.seed(), path, file })
     }
 
-    /// Reads and verifies the write that begins at the offset `at`. The inner error means that no intact write is there, and the
-    /// outer error that the file cannot be read.
+    /// Reads and verifies the write that begins at the offset `at`. The inner error means that no intact
+    /// write is there, and the outer error that the file cannot be read.
     pub(super) fn read_write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, StorageFault> {
         if at + SECTOR_BYTES > self.length {
             return Ok(Err(NoWrite::at(at)));
@@ -102,8 +102,9 @@ impl Segment {
         Ok(Ok(Write { bytes, head, records, end: head.end(at) }))
     }
 
-    /// Searches for the first write that begins after the offset `at`, and returns its offset. Finding one proves that the write
-    /// at `at` was synced, because a write begins only after the previous one is on disk.
+    /// Searches for the first write that begins after the offset `at`, and returns its offset. Finding one
+    /// proves that the write at `at` was synced, because a write begins only after the previous one is on
+    /// disk.
     pub(super) fn next_write_after(&self, at: u64) -> Result<Option<u64>, StorageFault> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {
@@ -143,7 +144,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Builds the `StorageFault` for an invalid record at `offset`. Use it only if a torn write cannot explain the problem.
+    /// Builds the `StorageFault` for an invalid record at `offset`. Use it only if a torn write cannot
+    /// explain the problem.
     pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> StorageFault {
         let kind = if matches!(problem, RecordProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
         StorageFault { kind, ..StorageFault::new(&self.path, FaultLocation::Offset(offset), problem) }
@@ -167,8 +169,8 @@ impl NoWrite {
         Self { offset, problem: RecordProblem::Checksum }
     }
 
-    /// Whether a write that was torn by a power cut can explain the problem. That is true only if a record is incomplete or
-    /// fails its checksum.
+    /// Whether a write that was torn by a power cut can explain the problem. That is true only if a record is
+    /// incomplete or fails its checksum.
     pub(super) fn may_be_torn(&self) -> bool {
         self.problem == RecordProblem::Checksum
     }

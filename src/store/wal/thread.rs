@@ -28,8 +28,8 @@ impl Running {
         Ok(Self { thread: Some(thread) })
     }
 
-    /// Starts a task that runs `writer` until the log is dropped or a write fails. Before each step that syncs, the task sleeps
-    /// for the simulated disk's sync time.
+    /// Starts a task that runs `writer` until the log is dropped or a write fails. Before each step that
+    /// syncs, the task sleeps for the simulated disk's sync time.
     #[cfg(madsim)]
     pub(super) fn start(
         mut writer: Writer,
@@ -50,8 +50,8 @@ impl Running {
         Ok(Self {})
     }
 
-    /// Blocks until the writer thread has exited. The caller must first drop the sending end of the writer's queue, or the
-    /// thread keeps running.
+    /// Blocks until the writer thread has exited. The caller must first drop the sending end of the writer's
+    /// queue, or the thread keeps running.
     pub(super) fn join(&mut self) {
         #[cfg(not(madsim))]
         if let Some(thread) = self.thread.take()

@@ -23,7 +23,8 @@ pub(crate) struct VerifiedLog {
     pub(crate) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// What a verified log holds: its vote, the IDs of its last committed, last purged and last entries, and its entry count.
+/// What a verified log holds: its vote, the IDs of its last committed, last purged and last entries, and its
+/// entry count.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogSummary {
     pub(crate) vote: Option<Vote>,
@@ -35,8 +36,8 @@ pub(crate) struct LogSummary {
 }
 
 impl VerifiedLog {
-    /// Reads and verifies the entire log in the directory `path`, without changing it. If the log is corrupt or inconsistent,
-    /// returns the faults that were found.
+    /// Reads and verifies the entire log in the directory `path`, without changing it. If the log is corrupt
+    /// or inconsistent, returns the faults that were found.
     pub(crate) fn of(path: &Path) -> Result<Self, Vec<StorageFault>> {
         let unreadable = |error| vec![StorageFault::of_io(path, FaultLocation::File, &error)];
         let (segments, _) = files::list(&RealDisk, path).map_err(unreadable)?;
@@ -66,8 +67,8 @@ impl VerifiedLog {
         self.catalog.read(&(start..range.end.min(next).min(most).max(start)), APPLY_BATCH_MAX_BYTES)
     }
 
-    /// Returns the ID of the entry at `index`, or `None` if the log has no entry there. This also works for the index of the
-    /// last purged entry, whose ID is still known.
+    /// Returns the ID of the entry at `index`, or `None` if the log has no entry there. This also works for
+    /// the index of the last purged entry, whose ID is still known.
     pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.facts.purged.filter(|purged| purged.index == index) {
             return Ok(Some(purged));
@@ -75,8 +76,8 @@ impl VerifiedLog {
         Ok(self.entries(index..index + 1)?.first().map(|entry| entry.log_id))
     }
 
-    /// Checks that the entries' IDs ascend, that the committed ID matches its entry, and that the vote's term is not below the last
-    /// entry's. The replay has already verified the checksums.
+    /// Checks that the entries' IDs ascend, that the committed ID matches its entry, and that the vote's term
+    /// is not below the last entry's. The replay has already verified the checksums.
     fn check_consistency(&self) -> Result<Vec<StorageFault>, StorageFault> {
         let LogSummary { vote, committed, purged, last, .. } = self.facts;
         let mut problems = Vec::new();

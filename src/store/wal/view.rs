@@ -1,14 +1,15 @@
-//! The in-memory view of the log, which is what its callers see: the range of indexes, the vote, and the newest entries.
+//! The in-memory view of the log, which is what its callers see: the range of indexes, the vote, and the
+//! newest entries.
 //!
-//! A call changes the view at once, and the change is written to disk later. A vote, however, enters the view only once it is on
-//! disk. The disk may still hold entries that were just truncated or purged. Every read is therefore limited to the view's range
-//! of indexes.
+//! A call changes the view at once, and the change is written to disk later. A vote, however, enters the view
+//! only once it is on disk. The disk may still hold entries that were just truncated or purged. Every read is
+//! therefore limited to the view's range of indexes.
 //!
 //! # Invariants
 //!
-//! The log holds the indexes `first..next` without a hole. The entries at the end of that range, called the tail, are kept in
-//! memory. The tail includes every entry that is not on disk yet. Its oldest entries are evicted from memory only after they are
-//! on disk.
+//! The log holds the indexes `first..next` without a hole. The entries at the end of that range, called the
+//! tail, are kept in memory. The tail includes every entry that is not on disk yet. Its oldest entries are
+//! evicted from memory only after they are on disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -76,9 +77,9 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Identifies where the log ends after a write. `epoch` is the number of truncations before that write. If the log has been
-/// truncated again since, the position is outdated: the same indexes may now hold different entries, which that write did not
-/// put on disk.
+/// Identifies where the log ends after a write. `epoch` is the number of truncations before that write. If
+/// the log has been truncated again since, the position is outdated: the same indexes may now hold different
+/// entries, which that write did not put on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     epoch: u64,
@@ -86,12 +87,14 @@ pub(crate) struct Position {
     pub(crate) next: u64,
 }
 
-/// The part of a log that is kept in memory: its range of indexes, its vote, its committed ID and its newest entries.
+/// The part of a log that is kept in memory: its range of indexes, its vote, its committed ID and its newest
+/// entries.
 #[derive(Debug, Default)]
 pub(crate) struct LogView {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
-    /// The ID of the last committed entry, as it is recorded on disk. All entries up to it are on disk as well.
+    /// The ID of the last committed entry, as it is recorded on disk. All entries up to it are on disk as
+    /// well.
     pub(crate) saved_committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
@@ -227,8 +230,8 @@ impl LogView {
         Ok(true)
     }
 
-    /// Removes the entries up to and including `to`. If `to` lies beyond the log's end, the log becomes empty, and continues
-    /// after `to`.
+    /// Removes the entries up to and including `to`. If `to` lies beyond the log's end, the log becomes
+    /// empty, and continues after `to`.
     pub(crate) fn purge(&mut self, to: LogId) {
         assert!(Some(to.index) >= self.purged.map(|id| id.index), "a purge goes forward");
         self.purged = Some(to);
@@ -247,7 +250,8 @@ impl LogView {
         self.check_tail();
     }
 
-    /// Records that the log is on disk up to `position`. Does nothing if the log was truncated after `position` was taken.
+    /// Records that the log is on disk up to `position`. Does nothing if the log was truncated after
+    /// `position` was taken.
     pub(crate) fn set_flushed(&mut self, position: Position) {
         if position.epoch == self.epoch {
             assert!(position.next <= self.next, "the disk holds no more than the view");
@@ -255,20 +259,21 @@ impl LogView {
         }
     }
 
-    /// Returns the ID of the last committed entry, if that entry lies before `position`. Returns `None` otherwise, or if the log
-    /// was truncated after `position` was taken.
+    /// Returns the ID of the last committed entry, if that entry lies before `position`. Returns `None`
+    /// otherwise, or if the log was truncated after `position` was taken.
     pub(crate) fn committed_within(&self, position: Position) -> Option<LogId> {
         let same_epoch = position.epoch == self.epoch;
         self.committed.filter(|committed| same_epoch && committed.index < position.next)
     }
 
-    /// The index of the last entry that is on disk. A purged entry counts as being on disk, because the state's checkpoint
-    /// includes it.
+    /// The index of the last entry that is on disk. A purged entry counts as being on disk, because the
+    /// state's checkpoint includes it.
     pub(crate) fn flushed(&self) -> Option<u64> {
         self.flushed.checked_sub(1)
     }
 
-    /// Evicts the oldest entries from memory until at most `max_bytes` are left. Entries that are not on disk yet stay.
+    /// Evicts the oldest entries from memory until at most `max_bytes` are left. Entries that are not on disk
+    /// yet stay.
     pub(crate) fn shrink_tail(&mut self, max_bytes: usize) {
         while self.tail_bytes > max_bytes && self.tail_first() < self.flushed {
             self.drop_front();

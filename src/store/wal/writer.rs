@@ -1,10 +1,10 @@
-//! The writer of the log's files. It takes the queued changes in batches, and puts each batch on disk with one write and one
-//! sync. It then reports the result to the callers that wait for those changes.
+//! The writer of the log's files. It takes the queued changes in batches, and puts each batch on disk with
+//! one write and one sync. It then reports the result to the callers that wait for those changes.
 //!
 //! # Invariants
 //!
-//! A caller that waits for a change gets exactly one answer: success after the write that holds the change is synced, or the
-//! failure that ended the writer.
+//! A caller that waits for a change gets exactly one answer: success after the write that holds the change is
+//! synced, or the failure that ended the writer.
 
 use std::io;
 use std::mem::take;
@@ -42,7 +42,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Creates the writer for a log that was just opened. It assumes that everything in the log's in-memory view is already on disk.
+    /// Creates the writer for a log that was just opened. It assumes that everything in the log's in-memory
+    /// view is already on disk.
     pub(super) fn new(shared: Arc<Shared>, files: Files) -> Self {
         let (position, committed) = {
             let state = shared.lock();
@@ -71,15 +72,15 @@ impl Writer {
         MaxWait::UntilChores
     }
 
-    /// Whether [`Self::turn`] is expected to sync the disk when it is called with `next`. The simulation uses this to add the
-    /// time of a sync.
+    /// Whether [`Self::turn`] is expected to sync the disk when it is called with `next`. The simulation uses
+    /// this to add the time of a sync.
     #[cfg(madsim)]
     pub(super) fn will_sync(&self, next: &Result<Vec<Queued>, LogDropped>) -> bool {
         !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
     }
 
-    /// Does one step of the writer: writes the batch in `next`, or does one task of idle work (see `chore`) if the batch is
-    /// empty. Returns `Break` once the log was dropped or a write has failed.
+    /// Does one step of the writer: writes the batch in `next`, or does one task of idle work (see `chore`)
+    /// if the batch is empty. Returns `Break` once the log was dropped or a write has failed.
     pub(super) fn turn(
         &mut self,
         next: Result<Vec<Queued>, LogDropped>,
@@ -103,9 +104,9 @@ impl Writer {
             self.fail(batch, changes, &error);
             return ControlFlow::Break(());
         }
-        // Answer the newest change first. To openraft, a flushed append implies that all older appends are flushed too, so this
-        // one answer covers the whole batch. If the oldest came first, openraft would handle it at once, and then wait a
-        // millisecond or two before it checks for the next.
+        // Answer the newest change first. To openraft, a flushed append implies that all older appends are
+        // flushed too, so this one answer covers the whole batch. If the oldest came first, openraft would
+        // handle it at once, and then wait a millisecond or two before it checks for the next.
         for queued in batch.into_iter().rev() {
             queued.change.answer(Ok(()));
         }
@@ -121,8 +122,8 @@ impl Writer {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Returns the ID of the last committed entry if that entry is already on disk. Otherwise returns the committed ID that was
-    /// last written to disk.
+    /// Returns the ID of the last committed entry if that entry is already on disk. Otherwise returns the
+    /// committed ID that was last written to disk.
     fn newest_committed(&self) -> Option<LogId> {
         self.shared.lock().view.committed_within(self.position).max(self.committed)
     }
@@ -155,8 +156,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Updates the log's shared state after `batch` was synced: records that it is on disk, and the `locations` of its entries.
-    /// Then wakes the appends that wait for space in the queue.
+    /// Updates the log's shared state after `batch` was synced: records that it is on disk, and the
+    /// `locations` of its entries. Then wakes the appends that wait for space in the queue.
     fn publish(&mut self, batch: &[Queued], locations: Vec<Location>) {
         let mut state = self.shared.lock();
         let State { view, catalog, queued_bytes, memory, .. } = &mut *state;
@@ -216,8 +217,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Marks the log as failed, so that it refuses all later changes. Returns `failure` to the callers that wait for the changes
-    /// in `batch` and in the queue.
+    /// Marks the log as failed, so that it refuses all later changes. Returns `failure` to the callers that
+    /// wait for the changes in `batch` and in the queue.
     fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {
         let failure: Arc<str> = format!("{}: {failure}", self.shared.path.display()).into();
         error!(%failure, "a write to the log failed; the log accepts no more writes");
@@ -230,7 +231,8 @@ impl Writer {
     }
 }
 
-/// Whether a batch must be synced before its callers are answered. It always must, unless the simulation has injected a bug.
+/// Whether a batch must be synced before its callers are answered. It always must, unless the simulation has
+/// injected a bug.
 fn durability(#[cfg_attr(not(madsim), expect(unused_variables))] batch: &[Queued]) -> Durability {
     #[cfg(madsim)]
     {

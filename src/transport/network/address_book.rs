@@ -1,13 +1,14 @@
 //! The address book: the nodes that this node knows, and their addresses.
 //!
-//! [`KnownNodes`] decides by their public keys which nodes may connect. The address book wraps it so that tasks can share it,
-//! and also tracks each node's addresses. A node sends its current addresses in its hello, the first message of a connection.
-//! Addresses that a third node reports for it are unverified: they are dialed too, but are forgotten at the node's next hello.
+//! [`KnownNodes`] decides by their public keys which nodes may connect. The address book wraps it so that
+//! tasks can share it, and also tracks each node's addresses. A node sends its current addresses in its
+//! hello, the first message of a connection. Addresses that a third node reports for it are unverified: they
+//! are dialed too, but are forgotten at the node's next hello.
 //!
 //! # Invariants
 //!
-//! At most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node are kept from each source. An unverified address is not written to
-//! disk, unless the node has been reached at it.
+//! At most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node are kept from each source. An unverified address
+//! is not written to disk, unless the node has been reached at it.
 
 mod addresses;
 mod configured;
@@ -46,16 +47,20 @@ struct State {
     heard: BTreeMap<NodeId, NodeInfo>,
     /// For each node's public key, the node's address on the last direct (not relayed) path to it.
     working: BTreeMap<PublicKey, SocketAddr>,
-    /// The unverified addresses of each node: the last list that a third party has reported since that node's last hello.
+    /// The unverified addresses of each node: the last list that a third party has reported since that node's
+    /// last hello.
     unverified: BTreeMap<NodeId, NodeInfo>,
-    /// For each node's key, the host names that the settings give for the node, and the addresses that each name last resolved to.
+    /// For each node's key, the host names that the settings give for the node, and the addresses that each
+    /// name last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     lookup: Option<MemoryLookup>,
-    /// The loopback URL of this node's relay multiplexer, if it runs. The multiplexer is a local relay that forwards datagrams
-    /// to and from the real relays. iroh is given this URL in place of each node's real relay.
+    /// The loopback URL of this node's relay multiplexer, if it runs. The multiplexer is a local relay that
+    /// forwards datagrams to and from the real relays. iroh is given this URL in place of each node's real
+    /// relay.
     loopback_relay: Option<String>,
-    /// The networks that the operator permits for direct paths. Before iroh is given another node's addresses, those outside
-    /// these networks are removed. So are those at which this node itself listens, according to `bound`.
+    /// The networks that the operator permits for direct paths. Before iroh is given another node's
+    /// addresses, those outside these networks are removed. So are those at which this node itself listens,
+    /// according to `bound`.
     networks: Networks,
     bound: Vec<SocketAddr>,
 }
@@ -73,8 +78,8 @@ impl AddressBook {
         Self::from(KnownNodes::new(node_id, public_key))
     }
 
-    /// Adds a node that an operator has specified, which is called declaring it. The node may then connect even if it is not a
-    /// member, and the addresses in `peer` replace older ones.
+    /// Adds a node that an operator has specified, which is called declaring it. The node may then connect
+    /// even if it is not a member, and the addresses in `peer` replace older ones.
     ///
     /// # Errors
     ///
@@ -111,23 +116,23 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Forgets a node that an operator has added with `declare`, unless it is a member or is listed in the settings
-    /// ([`KnownNodes::removable`]). If the node was forgotten, returns its public key, and the caller must close its
-    /// connections.
+    /// Forgets a node that an operator has added with `declare`, unless it is a member or is listed in the
+    /// settings ([`KnownNodes::removable`]). If the node was forgotten, returns its public key, and the
+    /// caller must close its connections.
     pub fn remove(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.lock().known.removable(node_id)?;
         self.forget(node_id);
         Some(key)
     }
 
-    /// Returns the keys of all past members, so that the caller can store them. The keys are ordered by the age of their
-    /// membership, oldest first.
+    /// Returns the keys of all past members, so that the caller can store them. The keys are ordered by the
+    /// age of their membership, oldest first.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().known.past_members().to_vec()
     }
 
-    /// Updates the address book to `members`, the membership in this node's log. Returns the keys that are no longer admitted as
-    /// a result.
+    /// Updates the address book to `members`, the membership in this node's log. Returns the keys that are no
+    /// longer admitted as a result.
     pub fn set_members(&self, members: Members) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_members(members);
@@ -138,8 +143,8 @@ impl AddressBook {
         keys
     }
 
-    /// Tells the address book which members were removed from the cluster. `former` has their public keys, as this node's
-    /// replicated state lists them. Returns the keys that are no longer admitted as a result.
+    /// Tells the address book which members were removed from the cluster. `former` has their public keys, as
+    /// this node's replicated state lists them. Returns the keys that are no longer admitted as a result.
     pub fn set_former_members(&self, former: &[PublicKey]) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_former_members(former);
@@ -149,15 +154,16 @@ impl AddressBook {
         keys
     }
 
-    /// Adopts the membership that the node `by` has reported, if [`KnownNodes::vouched`] accepts it. The report must be newer
-    /// than every membership that this node knows.
+    /// Adopts the membership that the node `by` has reported, if [`KnownNodes::vouched`] accepts it. The
+    /// report must be newer than every membership that this node knows.
     pub fn vouched(&self, by: NodeId, members: Members) {
         self.apply_membership_reports(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
     }
 
-    /// Updates the address book with memberships that other nodes have reported. The closure `reports` applies them to
-    /// `KnownNodes`, and returns the IDs of the nodes whose reports it accepted. If it accepted any, this method passes the
-    /// members' addresses to iroh, and notifies the address book's subscribers.
+    /// Updates the address book with memberships that other nodes have reported. The closure `reports`
+    /// applies them to `KnownNodes`, and returns the IDs of the nodes whose reports it accepted. If it
+    /// accepted any, this method passes the members' addresses to iroh, and notifies the address book's
+    /// subscribers.
     pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
@@ -179,9 +185,9 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Records that a node with this public key is running, and has introduced itself as `node_id`. This node's log may list
-    /// that node as a member, while a membership that a peer reported omits it. In that case the peer's report is discarded. See
-    /// [`KnownNodes::note_running`].
+    /// Records that a node with this public key is running, and has introduced itself as `node_id`. This
+    /// node's log may list that node as a member, while a membership that a peer reported omits it. In that
+    /// case the peer's report is discarded. See [`KnownNodes::note_running`].
     pub(crate) fn note_running(&self, node_id: NodeId, key: &PublicKey) {
         self.lock().known.note_running(node_id, key);
     }
@@ -196,7 +202,8 @@ impl AddressBook {
         self.lock().known.logged_members().clone()
     }
 
-    /// Whether the key belongs to a member of the cluster. It is false for a node that an operator has only declared as a peer.
+    /// Whether the key belongs to a member of the cluster. It is false for a node that an operator has only
+    /// declared as a peer.
     pub(crate) fn is_members(&self, key: &PublicKey) -> bool {
         self.lock().known.is_member(key)
     }
@@ -207,7 +214,8 @@ impl AddressBook {
     /// - It knows no other node.
     /// - `key` is not the public key of a past member.
     ///
-    /// If a caller with that key is a member of some cluster, it must then know this node from a different cluster.
+    /// If a caller with that key is a member of some cluster, it must then know this node from a different
+    /// cluster.
     pub(crate) fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
         self.lock().known.is_alone_and_never_knew(key)
     }
@@ -217,8 +225,9 @@ impl AddressBook {
         self.lock().known.was_member(key)
     }
 
-    /// Wakes the gossip task, which asks the members for their membership and addresses. Call it if an unknown node has tried to
-    /// connect or must be dialed, or if a node does not answer at its known addresses.
+    /// Wakes the gossip task, which asks the members for their membership and addresses. Call it if an
+    /// unknown node has tried to connect or must be dialed, or if a node does not answer at its known
+    /// addresses.
     pub(crate) fn have_members_asked(&self) {
         self.0.question.notify_one();
     }
@@ -228,8 +237,8 @@ impl AddressBook {
         self.0.question.notified().await;
     }
 
-    /// Records the addresses in a node's hello. Returns the addresses that were in its previous hello and are not in
-    /// this one.
+    /// Records the addresses in a node's hello. Returns the addresses that were in its previous hello and are
+    /// not in this one.
     pub fn heard_from(&self, node_id: NodeId, mut info: NodeInfo) -> Vec<SocketAddr> {
         let mut state = self.lock();
         let known = state.known.info(node_id).is_some_and(|known| known.public_key == info.public_key);
@@ -250,9 +259,9 @@ impl AddressBook {
         left
     }
 
-    /// Records addresses that a third party, such as gossip or mDNS, has reported for the node with this key. Does nothing if
-    /// the key is not admitted, or if all of the addresses are already known. The addresses are forgotten at the node's next
-    /// hello.
+    /// Records addresses that a third party, such as gossip or mDNS, has reported for the node with this key.
+    /// Does nothing if the key is not admitted, or if all of the addresses are already known. The addresses
+    /// are forgotten at the node's next hello.
     pub(crate) fn note_unverified(&self, key: &PublicKey, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut state = self.lock();
         let Some(node_id) = state.known.admitted(key) else { return };
@@ -272,8 +281,8 @@ impl AddressBook {
         self.lock().known.admitted(key)
     }
 
-    /// Whether `addr` belongs to any known node. It searches the addresses from the membership, from operators' declarations,
-    /// from each node's last hello and host names, and from its last direct path.
+    /// Whether `addr` belongs to any known node. It searches the addresses from the membership, from
+    /// operators' declarations, from each node's last hello and host names, and from its last direct path.
     pub(crate) fn is_known_address(&self, addr: &SocketAddr) -> bool {
         let state = self.lock();
         let mut infos = state.known.infos().chain(state.heard.values());
@@ -294,9 +303,9 @@ impl AddressBook {
         self.0.changed.subscribe()
     }
 
-    /// Passes the addresses of all known nodes to iroh's address `lookup`, now and after each change. It leaves out the
-    /// addresses that `networks` forbids, and those at which this node itself listens, according to `bound`. If `loopback_relay`
-    /// is set, it replaces each node's relay URL.
+    /// Passes the addresses of all known nodes to iroh's address `lookup`, now and after each change. It
+    /// leaves out the addresses that `networks` forbids, and those at which this node itself listens,
+    /// according to `bound`. If `loopback_relay` is set, it replaces each node's relay URL.
     pub(crate) fn publish_to(
         &self,
         lookup: MemoryLookup,
@@ -337,8 +346,9 @@ impl State {
         }
     }
 
-    /// Cleans up after a membership change that removed nodes. Logs a warning for each entry of the setting `peers` that is now
-    /// outdated, and forgets the removed nodes' addresses. Returns the keys that are no longer admitted.
+    /// Cleans up after a membership change that removed nodes. Logs a warning for each entry of the setting
+    /// `peers` that is now outdated, and forgets the removed nodes' addresses. Returns the keys that are no
+    /// longer admitted.
     fn dismiss(&mut self, dismissed: Dismissed) -> Vec<PublicKey> {
         let Dismissed { keys: removed, removed_entries, ignored } = dismissed;
         for (node_id, key) in removed_entries {
@@ -356,8 +366,8 @@ impl State {
         }
     }
 
-    /// Forgets the addresses of nodes that are no longer known. That includes a node whose ID now has another key, because the
-    /// ID then belongs to a different node.
+    /// Forgets the addresses of nodes that are no longer known. That includes a node whose ID now has another
+    /// key, because the ID then belongs to a different node.
     fn forget_addresses_of_unknown_nodes(&mut self) {
         let (mut heard, mut unverified) =
             (std::mem::take(&mut self.heard), std::mem::take(&mut self.unverified));

@@ -1,8 +1,8 @@
 //! Explains why a connection has failed, or why a port does not open.
 //!
 //! # Invariants
-//! A cause is reported only if it was observed: the kernel, the resolver, TLS or a proxy reported it, or a probe
-//! measured it. No cause is reported for a node that is merely down.
+//! A cause is reported only if it was observed: the kernel, the resolver, TLS or a proxy reported it, or a
+//! probe measured it. No cause is reported for a node that is merely down.
 
 mod path;
 
@@ -17,8 +17,8 @@ use rustls::CertificateError;
 use self::path::{Obstacle, probe};
 use super::interfaces;
 
-/// An observed reason why a connection fails, and the action that would fix it. The texts stay the same for as long as the cause
-/// does, so that a lasting cause is logged only once.
+/// An observed reason why a connection fails, and the action that would fix it. The texts stay the same for
+/// as long as the cause does, so that a lasting cause is logged only once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) observation: String,
@@ -33,7 +33,8 @@ impl Cause {
         }
     }
 
-    /// Returns a "no route" cause if this machine has no route to any of `ips`, the addresses of `host`. Otherwise returns `None`.
+    /// Returns a "no route" cause if this machine has no route to any of `ips`, the addresses of `host`.
+    /// Otherwise returns `None`.
     pub(crate) fn unless_routed(host: &str, ips: &[IpAddr]) -> Option<Self> {
         let first = ips.first().filter(|_| ips.iter().all(|ip| path::lacks_route(*ip)))?;
         let is_one_version = ips.iter().all(|ip| ip.is_ipv4() == first.is_ipv4());
@@ -122,8 +123,9 @@ pub(crate) fn append(failure: String, causes: &[Cause]) -> String {
         .fold(failure, |text, Cause { observation, action }| format!("{text}; {observation}: {action}"))
 }
 
-/// Examines the network paths to an unresponsive node's `addresses`, and returns the cause of the failure if one can be
-/// observed. Probe packets go only to the `dialed` addresses. The others get only local checks, such as for a route.
+/// Examines the network paths to an unresponsive node's `addresses`, and returns the cause of the failure if
+/// one can be observed. Probe packets go only to the `dialed` addresses. The others get only local checks,
+/// such as for a route.
 pub(crate) fn of_paths<'a>(
     endpoint: &'a Endpoint,
     addresses: &'a [SocketAddr],
@@ -145,8 +147,9 @@ pub(crate) fn of_paths<'a>(
 
 /// Picks the obstacle to report, given the obstacle, if any, on each path to an unresponsive node.
 ///
-/// Normally an obstacle is reported only if every path has one. If a path is clear, the node is probably just down. The
-/// exception is a path that loses only large packets: the node has answered the small probes there, so it is running.
+/// Normally an obstacle is reported only if every path has one. If a path is clear, the node is probably just
+/// down. The exception is a path that loses only large packets: the node has answered the small probes there,
+/// so it is running.
 fn decisive(paths: &[(SocketAddr, Option<Obstacle>)]) -> Option<(SocketAddr, Obstacle)> {
     let are_all_blocked = paths.iter().all(|(_, obstacle)| obstacle.is_some());
     let blocked = paths.iter().filter_map(|(addr, obstacle)| Some((*addr, (*obstacle)?)));

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
 
-/// Makes the library `ring` the process's default crypto provider for rustls. Without a default, rustls would panic, because
-/// `ractor_cluster` links a second provider and rustls does not choose between two.
+/// Makes the library `ring` the process's default crypto provider for rustls. Without a default, rustls would
+/// panic, because `ractor_cluster` links a second provider and rustls does not choose between two.
 pub fn choose_provider() {
     // The default can be set only once in a process, so a later call has no effect.
     Arc::unwrap_or_clone(iroh_relay::tls::default_provider()).install_default().ok();
 }
 
-/// Returns iroh's crypto provider without the P-384 key exchange. Peers then agree on X25519, which takes a fraction of the CPU time.
+/// Returns iroh's crypto provider without the P-384 key exchange. Peers then agree on X25519, which takes a
+/// fraction of the CPU time.
 ///
-/// Listing X25519 first would not be enough: a server of rustls 0.23.49 chooses P-384 whenever both ends support it.
+/// Listing X25519 first would not be enough: a server of rustls 0.23.49 chooses P-384 whenever both ends
+/// support it.
 pub(crate) fn without_p384() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(iroh_relay::tls::default_provider());
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);

@@ -1,5 +1,5 @@
-//! This node's iroh endpoint, through which all connections to other nodes run. It holds the node's secret key and addresses,
-//! and decides by their public keys which peers may connect.
+//! This node's iroh endpoint, through which all connections to other nodes run. It holds the node's secret
+//! key and addresses, and decides by their public keys which peers may connect.
 
 pub mod allowlist;
 mod announced;
@@ -63,7 +63,8 @@ pub struct EndpointSettings {
     pub mdns: bool,
     /// The timeouts of connections.
     pub timeouts: LinkTimeouts,
-    /// The clients that may connect to this node over iroh, and tunnel their API requests through that connection.
+    /// The clients that may connect to this node over iroh, and tunnel their API requests through that
+    /// connection.
     pub access: AccessList,
     /// The address of this node's HTTP API. Other nodes receive it, and pass it to clients as a hint.
     pub http_addr: Option<SocketAddr>,
@@ -98,8 +99,8 @@ impl BindError {
     }
 }
 
-/// This node's iroh endpoint with its sockets bound, and the state that its connections share. It needs no storage, so it opens
-/// before the log and the state do.
+/// This node's iroh endpoint with its sockets bound, and the state that its connections share. It needs no
+/// storage, so it opens before the log and the state do.
 pub struct NodeEndpoint {
     pub(crate) iroh: Endpoint,
     pub(crate) gate: DialGate,
@@ -112,7 +113,8 @@ pub struct NodeEndpoint {
     networks: Networks,
     pub(crate) relays: Option<Arc<RelayMux>>,
     pub(crate) outbound: Outbound,
-    /// The latest DNS lookup result for each peer's host name. It is used to report the names that do not resolve.
+    /// The latest DNS lookup result for each peer's host name. It is used to report the names that do not
+    /// resolve.
     pub(crate) unresolved: Failures,
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
@@ -121,21 +123,24 @@ pub struct NodeEndpoint {
     pub(crate) unknown_count: Arc<AtomicU64>,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
     http_addr: Option<SocketAddr>,
-    /// A random number that is new at each start, and distinguishes this process from earlier runs of the same node.
+    /// A random number that is new at each start, and distinguishes this process from earlier runs of the
+    /// same node.
     boot: u64,
-    /// The mDNS task, if mDNS is enabled. Like the two tasks below, it is aborted when the endpoint is dropped.
+    /// The mDNS task, if mDNS is enabled. Like the two tasks below, it is aborted when the endpoint is
+    /// dropped.
     _mdns: Option<AbortOnDropHandle<()>>,
     _announcing: AbortOnDropHandle<()>,
     _following_relays: Option<AbortOnDropHandle<()>>,
 }
 
 impl NodeEndpoint {
-    /// Opens the endpoint. Connections are accepted once [`Server::run`](crate::peer::server::Server::run) runs.
+    /// Opens the endpoint. Connections are accepted once [`Server::run`](crate::peer::server::Server::run)
+    /// runs.
     ///
     /// # Errors
     ///
-    /// [`BindError`] if the UDP address cannot be used, for example because it is taken or is not this machine's. Also fails if
-    /// the local TCP port that is needed for relays cannot be opened.
+    /// [`BindError`] if the UDP address cannot be used, for example because it is taken or is not this
+    /// machine's. Also fails if the local TCP port that is needed for relays cannot be opened.
     pub fn bind(
         settings: EndpointSettings,
         metadata: Metadata,
@@ -235,8 +240,8 @@ impl NodeEndpoint {
     pub fn own_peer(&self) -> Peer {
         let addr = self.iroh.addr();
         let addresses = self.announced.borrow().clone();
-        // Prefer the configured relay URL to the one that iroh reports. iroh may not have connected to the relay yet, or may
-        // know only the loopback address of the relay multiplexer.
+        // Prefer the configured relay URL to the one that iroh reports. iroh may not have connected to the
+        // relay yet, or may know only the loopback address of the relay multiplexer.
         let own = match &self.reach.relay {
             Relay::Url(url) => Some(url),
             Relay::Disabled | Relay::N0 => None,
@@ -247,8 +252,9 @@ impl NodeEndpoint {
         Peer { node_id: self.node_id(), info }
     }
 
-    /// Returns a copy of another node's `info` with the addresses that iroh should dial. Addresses that this node may not use
-    /// are removed. If the local relay multiplexer runs, its URL replaces the other node's relay.
+    /// Returns a copy of another node's `info` with the addresses that iroh should dial. Addresses that this
+    /// node may not use are removed. If the local relay multiplexer runs, its URL replaces the other node's
+    /// relay.
     pub(crate) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         let mut info = self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info));
         self.networks.restrict(&mut info, &self.iroh.bound_sockets());
@@ -257,9 +263,9 @@ impl NodeEndpoint {
 
     /// Returns the iroh address with which to dial the node that `info` describes.
     ///
-    /// If that node uses a relay, this node's own relay is added to the address. The relay in `info` may be outdated, because
-    /// both nodes may have been configured with a new relay while they were down. No relay is added if the relay multiplexer
-    /// runs, because it tries all relays of the cluster.
+    /// If that node uses a relay, this node's own relay is added to the address. The relay in `info` may be
+    /// outdated, because both nodes may have been configured with a new relay while they were down. No relay
+    /// is added if the relay multiplexer runs, because it tries all relays of the cluster.
     pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
         let addr = endpoint_addr(&self.dialable(info))?;
         Some(match &self.reach.relay {
@@ -270,8 +276,8 @@ impl NodeEndpoint {
         })
     }
 
-    /// Investigates why a dial to the node in `info` has failed, and returns the causes that can be observed. It may send probe
-    /// packets.
+    /// Investigates why a dial to the node in `info` has failed, and returns the causes that can be observed.
+    /// It may send probe packets.
     pub(crate) async fn causes_of(&self, info: &NodeInfo) -> Vec<Cause> {
         self.outbound.causes_of_dial(&self.iroh, info, &self.dialable(info).addresses).await
     }
@@ -282,7 +288,8 @@ impl NodeEndpoint {
         [self.own_peer()].into_iter().chain(others).take(max_count).collect()
     }
 
-    /// Returns a stream that yields an item whenever this node's own addresses change. Changes from before this call are not reported.
+    /// Returns a stream that yields an item whenever this node's own addresses change. Changes from before
+    /// this call are not reported.
     pub fn own_moves(&self) -> impl Stream<Item = ()> + Send + Unpin + use<> {
         let mut announced = self.announced.clone();
         announced.mark_unchanged();
@@ -290,7 +297,8 @@ impl NodeEndpoint {
             announced.changed().await.ok().map(|()| ((), announced))
         });
         let relays = self.iroh.watch_addr().stream_updates_only().map(drop);
-        // Keep the stream pending after the endpoint is closed, instead of ending it. The addresses never change again then.
+        // Keep the stream pending after the endpoint is closed, instead of ending it. The addresses never
+        // change again then.
         futures::stream::select(addresses.boxed(), relays).chain(futures::stream::pending())
     }
 
@@ -318,7 +326,8 @@ impl NodeEndpoint {
     }
 }
 
-/// Keeps this node connected to its own relay and to those of the known nodes, up to the relay multiplexer's limit on relays.
+/// Keeps this node connected to its own relay and to those of the known nodes, up to the relay multiplexer's
+/// limit on relays.
 async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
     let mut changes = book.changes();
     loop {
@@ -329,8 +338,8 @@ async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
 }
 
 pub(crate) async fn close_endpoint(endpoint: &Endpoint) {
-    // The wait is limited to one second, because an orderly close would wait several seconds for dead peers, which cannot
-    // receive the close anyway.
+    // The wait is limited to one second, because an orderly close would wait several seconds for dead peers,
+    // which cannot receive the close anyway.
     if tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.is_err() {
         tracing::debug!("the iroh endpoint was closed without waiting for all peers");
     }

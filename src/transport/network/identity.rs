@@ -1,9 +1,9 @@
 //! The node's secret key: where it is found, and how it is made.
 //!
 //! The key is the node's identity on the network. The node looks for it in the configured file, then among
-//! systemd's credentials, then in the data directory, where the first start generates it. `aspen_store::metadata`
-//! checks whether the data directory belongs to this key. The secret must never be logged or printed, and never
-//! be replaced once it is stored.
+//! systemd's credentials, then in the data directory, where the first start generates it.
+//! `aspen_store::metadata` checks whether the data directory belongs to this key. The secret must never be
+//! logged or printed, and never be replaced once it is stored.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -62,12 +62,14 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Reads the node's secret key from `secret_key_file`, or else from systemd's credentials, or else from the data directory.
-    /// If there is none, generates one in the data directory. The caller must hold that directory's lock.
+    /// Reads the node's secret key from `secret_key_file`, or else from systemd's credentials, or else from
+    /// the data directory. If there is none, generates one in the data directory. The caller must hold that
+    /// directory's lock.
     ///
     /// # Errors
     ///
-    /// [`IdentityError`] if the key file is unusable or holds no valid key, or if a new key cannot be written.
+    /// [`IdentityError`] if the key file is unusable or holds no valid key, or if a new key cannot be
+    /// written.
     pub fn resolve(
         data_dir: &Path,
         secret_key_file: Option<&Path>,
@@ -88,9 +90,9 @@ impl Identity {
         if let Some(configured) = Self::configured(secret_key_file, credentials_dir)? {
             return Ok(Some(configured));
         }
-        // Pass the data directory as the credentials directory, because the permission check allows group access to files in a
-        // credentials directory. The key file needs this exception on Kubernetes, which grants a pod's `fsGroup` access at each
-        // mount.
+        // Pass the data directory as the credentials directory, because the permission check allows group
+        // access to files in a credentials directory. The key file needs this exception on Kubernetes, which
+        // grants a pod's `fsGroup` access at each mount.
         match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -101,7 +103,8 @@ impl Identity {
         }
     }
 
-    /// Like [`Identity::find`], but looks only in `secret_key_file` and among systemd's credentials, and not in the data directory.
+    /// Like [`Identity::find`], but looks only in `secret_key_file` and among systemd's credentials, and not
+    /// in the data directory.
     pub fn configured(
         secret_key_file: Option<&Path>,
         credentials_dir: Option<&Path>,
@@ -119,8 +122,9 @@ impl Identity {
         }
     }
 
-    /// Generates a secret key file in `dir`, and reads it back to check its permissions. If the file system exposes the file to
-    /// other users, the file is removed and an error is returned. Without the check, only the node's next start would fail.
+    /// Generates a secret key file in `dir`, and reads it back to check its permissions. If the file system
+    /// exposes the file to other users, the file is removed and an error is returned. Without the check, only
+    /// the node's next start would fail.
     fn generate_in(dir: &Path) -> Result<Self, IdentityError> {
         let new = Self::generate(dir.join(SECRET_KEY_FILE_NAME))?;
         match Self::read(new.path, Some(dir)) {
@@ -179,9 +183,9 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     RealDisk.sync_dir(disk::parent(path)).map_err(failed)
 }
 
-/// Gives the file `from` the name `to`, and fails if `to` already exists. It creates a hard link, which makes that check atomic,
-/// and leaves `from` for the caller to remove. Many network file systems lack hard links, so there it checks first and then
-/// renames.
+/// Gives the file `from` the name `to`, and fails if `to` already exists. It creates a hard link, which makes
+/// that check atomic, and leaves `from` for the caller to remove. Many network file systems lack hard links,
+/// so there it checks first and then renames.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     if fs::hard_link(from, to).is_ok() {
         return Ok(());

@@ -1,10 +1,12 @@
-//! Tracks the IP addresses of this machine. One thread for the whole process lists the interfaces again after each change.
+//! Tracks the IP addresses of this machine. One thread for the whole process lists the interfaces again after
+//! each change.
 //!
 //! # Invariants
 //!
-//! - The kernel's routing table is never listed. The node's tasks wait only for the first listing of the interfaces, and never
-//!   for later ones.
-//! - A listing can miss an address if the interfaces change meanwhile. Such an address is not reported as lost.
+//! - The kernel's routing table is never listed. The node's tasks wait only for the first listing of the
+//!   interfaces, and never for later ones.
+//! - A listing can miss an address if the interfaces change meanwhile. Such an address is not reported as
+//!   lost.
 
 mod kind;
 pub mod networks;
@@ -24,17 +26,17 @@ pub(crate) use self::source::{client_source_for, prefer_stable_source, source_fo
 /// Shortest pause between a change of the interfaces and listing them again, because changes come in groups.
 const PAUSE_MIN_MS: u64 = 100;
 
-/// The pause before the interfaces are listed again, as a multiple of the time that the last listing took. This limits the CPU
-/// time of the thread that lists them.
+/// The pause before the interfaces are listed again, as a multiple of the time that the last listing took.
+/// This limits the CPU time of the thread that lists them.
 const PAUSE_FACTOR: u32 = 20;
 
-/// Longest pause before the interfaces are listed again, so that a new address is noticed in time. The default route is also
-/// checked at this interval.
+/// Longest pause before the interfaces are listed again, so that a new address is noticed in time. The
+/// default route is also checked at this interval.
 const PAUSE_MAX_MS: u64 = 2_000;
 const _: () = assert!(PAUSE_MAX_MS < crate::FOLLOWED_WITHIN_MS);
 
-/// Two destinations, IPv4 and IPv6, that only the default route leads to, because they are reserved for documentation. Looking
-/// up their route gives the default route's source address.
+/// Two destinations, IPv4 and IPv6, that only the default route leads to, because they are reserved for
+/// documentation. Looking up their route gives the default route's source address.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
 
@@ -55,21 +57,23 @@ pub(crate) fn current() -> Arc<[Address]> {
     subscribe().borrow().clone()
 }
 
-/// Returns up to `max_count` of this machine's current addresses, preferring those that other machines can reach.
+/// Returns up to `max_count` of this machine's current addresses, preferring those that other machines can
+/// reach.
 pub fn most_reachable(max_count: usize) -> Vec<IpAddr> {
     let mut ranked: Vec<_> = current().iter().map(|address| (address.kind, address.net.addr())).collect();
     ranked.sort_unstable();
     ranked.into_iter().take(max_count).map(|(_, ip)| ip).collect()
 }
 
-/// Lists the addresses once, without starting the thread that tracks them. A client does not need that thread, because its iroh
-/// endpoint notices changes by itself.
+/// Lists the addresses once, without starting the thread that tracks them. A client does not need that
+/// thread, because its iroh endpoint notices changes by itself.
 pub(crate) fn list() -> Vec<Address> {
     let links = netlink::list().map(|listing| listing.links).unwrap_or_default();
     kind::classify(&links, &ELSEWHERE.map(client_source_for))
 }
 
-/// Returns a receiver for each new value of [`current`]. The first call starts the thread that tracks the addresses.
+/// Returns a receiver for each new value of [`current`]. The first call starts the thread that tracks the
+/// addresses.
 pub(crate) fn subscribe() -> watch::Receiver<Arc<[Address]>> {
     let start = || {
         let sender = watch::Sender::default();
@@ -83,13 +87,14 @@ pub(crate) fn subscribe() -> watch::Receiver<Arc<[Address]>> {
     ADDRESSES.get_or_init(start).subscribe()
 }
 
-/// Whether `ip` is one of this machine's tracked addresses. Returns false if the thread that tracks them has not been started,
-/// and does not start it.
+/// Whether `ip` is one of this machine's tracked addresses. Returns false if the thread that tracks them has
+/// not been started, and does not start it.
 pub(crate) fn has(ip: IpAddr) -> bool {
     ADDRESSES.get().is_some_and(|all| all.borrow().iter().any(|own| own.net.addr() == ip))
 }
 
-/// Whether `ip` is not routable on the Internet: a private, carrier-grade NAT, link-local or loopback address.
+/// Whether `ip` is not routable on the Internet: a private, carrier-grade NAT, link-local or loopback
+/// address.
 pub(crate) fn is_private(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => {

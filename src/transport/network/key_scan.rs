@@ -1,8 +1,9 @@
 //! Learns the public key of the node at an address, as `ssh-keyscan` does.
 //!
-//! iroh can dial a node only if it already knows the node's key. So this module begins a plain QUIC handshake, records the key
-//! that the node presents, and aborts. The handshake never completes, so the key is only a hint. It is trusted only after the
-//! node has proved, on a connection to that key, that it knows the cluster secret.
+//! iroh can dial a node only if it already knows the node's key. So this module begins a plain QUIC
+//! handshake, records the key that the node presents, and aborts. The handshake never completes, so the key
+//! is only a hint. It is trusted only after the node has proved, on a connection to that key, that it knows
+//! the cluster secret.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
@@ -21,13 +22,13 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use crate::network::crypto_provider::without_p384;
 use crate::wire::messages::ALPN_NAME;
 
-/// How long to keep waiting for a name's IPv6 addresses once a node has answered over IPv4, or the reverse. The value is the
-/// delay of Happy Eyeballs (RFC 8305).
+/// How long to keep waiting for a name's IPv6 addresses once a node has answered over IPv4, or the reverse.
+/// The value is the delay of Happy Eyeballs (RFC 8305).
 const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
 
-/// Asks all addresses of one host name concurrently for the public key of the node there, and returns the key or the error for
-/// each. If all IPv4 addresses are done and one has a node, the IPv6 addresses get only `OTHER_VERSION_TIMEOUT_MS` more, and
-/// vice versa. If they take longer, they are left out of the result.
+/// Asks all addresses of one host name concurrently for the public key of the node there, and returns the key
+/// or the error for each. If all IPv4 addresses are done and one has a node, the IPv6 addresses get only
+/// `OTHER_VERSION_TIMEOUT_MS` more, and vice versa. If they take longer, they are left out of the result.
 pub(crate) async fn scan_all(
     addresses: Vec<SocketAddr>,
     timeout: Duration,
@@ -73,9 +74,9 @@ fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
     noq::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("ring has QUIC's cipher suite")))
 }
 
-/// The TLS client identity for a handshake that only reads the server's public key. It claims to have a raw public key, because
-/// iroh otherwise ends the handshake at once. It actually has none, which is safe because the handshake is aborted before the
-/// client's key must be sent.
+/// The TLS client identity for a handshake that only reads the server's public key. It claims to have a raw
+/// public key, because iroh otherwise ends the handshake at once. It actually has none, which is safe because
+/// the handshake is aborted before the client's key must be sent.
 #[derive(Debug)]
 struct NoRawKey;
 
@@ -93,7 +94,8 @@ impl ResolvesClientCert for NoRawKey {
     }
 }
 
-/// A certificate verifier that records the server's public key, and then always rejects it, which aborts the handshake.
+/// A certificate verifier that records the server's public key, and then always rejects it, which aborts the
+/// handshake.
 #[derive(Debug, Default)]
 struct KeyRecorder(OnceLock<PublicKey>);
 

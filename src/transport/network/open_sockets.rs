@@ -1,7 +1,8 @@
 //! Finds the sockets that iroh has opened but does not expose, by listing this process's file descriptors.
 //!
-//! Another thread may close a listed descriptor at any time, so callers get a duplicate, which stays the same socket
-//! while they use it. Files are skipped, because closing a file's duplicate would release that file's POSIX locks.
+//! Another thread may close a listed descriptor at any time, so callers get a duplicate, which stays the same
+//! socket while they use it. Files are skipped, because closing a file's duplicate would release that file's
+//! POSIX locks.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,8 +10,8 @@ use std::os::fd::{FromRawFd, RawFd};
 
 use socket2::{Socket, Type};
 
-/// Calls `visit` for each datagram or raw socket of this process. A descriptor's number may have been reused since it
-/// was listed, so `visit` must check what it has got before changing it.
+/// Calls `visit` for each datagram or raw socket of this process. A descriptor's number may have been reused
+/// since it was listed, so `visit` must check what it has got before changing it.
 pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
@@ -23,7 +24,8 @@ pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
 fn carries_datagrams(number: RawFd) -> bool {
     let mut kind: libc::c_int = 0;
     let mut bytes: libc::socklen_t = libc::c_int::BITS / 8;
-    // SAFETY: both pointers are valid, and `bytes` is the size of `kind`. The call fails if `number` is no open socket.
+    // SAFETY: both pointers are valid, and `bytes` is the size of `kind`. The call fails if `number` is no
+    // open socket.
     let result = unsafe {
         libc::getsockopt(number, libc::SOL_SOCKET, libc::SO_TYPE, (&raw mut kind).cast(), &raw mut bytes)
     };

@@ -1,8 +1,8 @@
-//! The DNS resolver, the trusted CAs and the HTTP proxy with which an iroh endpoint connects to relays. All three come from the
-//! operating system's configuration. The built-in public CAs are trusted too.
+//! The DNS resolver, the trusted CAs and the HTTP proxy with which an iroh endpoint connects to relays. All
+//! three come from the operating system's configuration. The built-in public CAs are trusted too.
 //!
-//! iroh does not report why a relay is unreachable, so the resolver, the certificate check and the proxy each record their own
-//! failures.
+//! iroh does not report why a relay is unreachable, so the resolver, the certificate check and the proxy each
+//! record their own failures.
 //!
 //! # Invariants
 //!
@@ -53,14 +53,14 @@ impl Outbound {
         Self { failures, has_relays: false, resolver, trust, gateway: None }
     }
 
-    /// Creates the resolver, CAs and proxy for an endpoint that uses relays. It reads the system's CAs, and the proxy from the
-    /// environment variables. If a proxy is set, it starts a local gateway to that proxy, and fails if no port can be opened for
-    /// that on loopback.
+    /// Creates the resolver, CAs and proxy for an endpoint that uses relays. It reads the system's CAs, and
+    /// the proxy from the environment variables. If a proxy is set, it starts a local gateway to that proxy,
+    /// and fails if no port can be opened for that on loopback.
     pub(crate) async fn with_relays() -> io::Result<Self> {
         let mut outbound = Self { has_relays: true, ..Self::without_relays() };
         outbound.trust.load().await?;
-        // A connection to a relay is tunneled through the proxy whether its URL is `http` or `https`, so each of these variables
-        // applies to all relays.
+        // A connection to a relay is tunneled through the proxy whether its URL is `http` or `https`, so each
+        // of these variables applies to all relays.
         let variables = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
         if let Some(proxy) = Proxy::find(&variables, &|name| std::env::var(name).ok()) {
             let upstream = Upstream::new(proxy, outbound.resolver.clone(), outbound.failures.clone());
@@ -69,8 +69,9 @@ impl Outbound {
         Ok(outbound)
     }
 
-    /// Returns a copy of this `Outbound` for iroh's endpoint. If the local relay multiplexer runs (`mux` is set), iroh connects
-    /// only to that, on loopback. The copy then has no proxy, and `has_relays` is false. Otherwise the copy is unchanged.
+    /// Returns a copy of this `Outbound` for iroh's endpoint. If the local relay multiplexer runs (`mux` is
+    /// set), iroh connects only to that, on loopback. The copy then has no proxy, and `has_relays` is false.
+    /// Otherwise the copy is unchanged.
     pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
         if mux.is_some() { Self { has_relays: false, gateway: None, ..self.clone() } } else { self.clone() }
     }
@@ -78,14 +79,15 @@ impl Outbound {
     /// Sets the resolver, the CAs and the proxy on the builder of an iroh endpoint.
     pub(crate) fn configure(&self, builder: Builder) -> Builder {
         let mut reports = NetReportConfig::default();
-        // Turn off iroh's captive portal check. It connects to port 80 of a relay's host, and Aspen has no use for the result.
+        // Turn off iroh's captive portal check. It connects to port 80 of a relay's host, and Aspen has no
+        // use for the result.
         reports.captive_portal_check = false;
         let builder = builder
             .dns_resolver(self.resolver.for_iroh())
             .ca_tls_config(self.trust.for_iroh())
             .net_report_config(reports);
-        // Disable the slow P-384 key exchange only if there are no relays. iroh uses one crypto provider for peers and for
-        // relays, and the web server in front of a relay may accept only P-384.
+        // Disable the slow P-384 key exchange only if there are no relays. iroh uses one crypto provider for
+        // peers and for relays, and the web server in front of a relay may accept only P-384.
         let builder = if self.has_relays { builder } else { builder.crypto_provider(without_p384()) };
         self.gateway.iter().fold(builder, |builder, gateway| builder.proxy_url(gateway.url.clone()))
     }
@@ -93,16 +95,16 @@ impl Outbound {
     /// The known reasons why a relay is unreachable.
     pub(crate) fn causes_of(&self, relay: &RelayUrl) -> Vec<Cause> {
         let host = relay.host_str().unwrap_or_default();
-        // For a host name, the resolver records whether this machine has a route to the host. An IP address never reaches the
-        // resolver, so its route is checked here.
+        // For a host name, the resolver records whether this machine has a route to the host. An IP address
+        // never reaches the resolver, so its route is checked here.
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             self.failures.note(host, Step::Name, Cause::unless_routed(host, &[ip]));
         }
         self.failures.of(host)
     }
 
-    /// Investigates why a dial to `node` has failed, and returns the causes that can be observed at its relay and on its direct
-    /// paths. It probes only the addresses that were `dialed`, for less than a second.
+    /// Investigates why a dial to `node` has failed, and returns the causes that can be observed at its relay
+    /// and on its direct paths. It probes only the addresses that were `dialed`, for less than a second.
     pub(crate) fn causes_of_dial<'a>(
         &'a self,
         endpoint: &'a Endpoint,
@@ -114,8 +116,9 @@ impl Outbound {
             let mut causes = Vec::new();
             if let Some(relay) = relay.filter(|_| self.has_relays) {
                 causes = self.causes_of(&relay);
-                // Skip the direct paths in two cases. If the relay works, a running node would have answered through it, so the
-                // direct paths are not the cause. And an endpoint without sockets is configured to use no direct paths.
+                // Skip the direct paths in two cases. If the relay works, a running node would have answered
+                // through it, so the direct paths are not the cause. And an endpoint without sockets is
+                // configured to use no direct paths.
                 if causes.is_empty() || endpoint.bound_sockets().is_empty() {
                     return causes;
                 }
@@ -135,8 +138,8 @@ impl Outbound {
         })
     }
 
-    /// Returns the builder of a client for `relay`, configured with this resolver, these CAs and, if it applies to that relay,
-    /// the proxy.
+    /// Returns the builder of a client for `relay`, configured with this resolver, these CAs and, if it
+    /// applies to that relay, the proxy.
     pub(crate) fn client(&self, relay: RelayUrl, secret_key: SecretKey) -> ClientBuilder {
         let gateway = self.gateway.as_ref().filter(|gateway| gateway.upstream.is_proxied(&relay));
         let client = ClientBuilder::new(relay, secret_key, self.resolver.for_iroh())

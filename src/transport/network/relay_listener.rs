@@ -1,15 +1,19 @@
-//! Accepts connections to the relay, and limits the number and lifetime of those whose caller has not proved its public key yet.
+//! Accepts connections to the relay, and limits the number and lifetime of those whose caller has not proved
+//! its public key yet.
 //!
-//! After the HTTP upgrade, the relay library takes over the connection, and waits for that proof without a timeout. So each
-//! connection holds one of a limited number of slots until the library has accepted or rejected the proof. The library then
-//! drops the HTTP request, which is how this module learns of the decision. If the proof takes too long, this module shuts the
-//! socket down through a duplicated handle.
+//! After the HTTP upgrade, the relay library takes over the connection, and waits for that proof without a
+//! timeout. So each connection holds one of a limited number of slots until the library has accepted or
+//! rejected the proof. The library then drops the HTTP request, which is how this module learns of the
+//! decision. If the proof takes too long, this module shuts the socket down through a duplicated handle.
 //!
 //! # Invariants
 //!
-//! - At most `RELAY_ARRIVALS_MAX_COUNT` connections wait for admission. Further ones wait in the system's backlog.
-//! - At most `RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT` of them come from one source. Further connections from that source are closed.
-//! - Each connection is admitted or closed within `RELAY_HANDSHAKE_TIMEOUT_MS`, and is closed when the relay stops.
+//! - At most `RELAY_ARRIVALS_MAX_COUNT` connections wait for admission. Further ones wait in the system's
+//!   backlog.
+//! - At most `RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT` of them come from one source. Further connections from that
+//!   source are closed.
+//! - Each connection is admitted or closed within `RELAY_HANDSHAKE_TIMEOUT_MS`, and is closed when the relay
+//!   stops.
 
 use std::net::Shutdown;
 use std::os::fd::AsFd;
@@ -34,16 +38,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// The maximum number of relay connections from one IPv4 address or IPv6 network that may wait for admission. It is at most half
-/// of the total limit, so one source cannot lock out the others.
+/// The maximum number of relay connections from one IPv4 address or IPv6 network that may wait for admission.
+/// It is at most half of the total limit, so one source cannot lock out the others.
 pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
 
-/// Time for a caller of the relay to prove its key. When the relay stops, it also waits this long for all connections to end.
+/// Time for a caller of the relay to prove its key. When the relay stops, it also waits this long for all
+/// connections to end.
 pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
 const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_MAX_COUNT);
 
-/// Returns the relay server's extra HTTP routes. There is only one: the probe with which endpoints measure their latency to the relay.
+/// Returns the relay server's extra HTTP routes. There is only one: the probe with which endpoints measure
+/// their latency to the relay.
 pub(crate) fn handlers() -> Handlers {
     let mut handlers = Handlers::default();
     handlers.insert(
@@ -56,8 +62,8 @@ pub(crate) fn handlers() -> Handlers {
     handlers
 }
 
-/// Accepts TCP connections on `listener`, and passes each to the relay `service`, within the limits on connections that are not
-/// admitted yet. It never returns.
+/// Accepts TCP connections on `listener`, and passes each to the relay `service`, within the limits on
+/// connections that are not admitted yet. It never returns.
 pub(crate) async fn accept(listener: TcpListener, service: &RelayService, metrics: &Arc<RelayMetrics>) {
     let slots = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
     let mut closed = LogThrottle::default();
@@ -85,8 +91,8 @@ pub(crate) async fn accept(listener: TcpListener, service: &RelayService, metric
     }
 }
 
-/// Serves a new connection and holds its `slot` until the caller is admitted or the connection has ended. If neither happens
-/// within `RELAY_HANDSHAKE_TIMEOUT_MS`, it shuts the socket down.
+/// Serves a new connection and holds its `slot` until the caller is admitted or the connection has ended. If
+/// neither happens within `RELAY_HANDSHAKE_TIMEOUT_MS`, it shuts the socket down.
 async fn serve_until_admitted(
     stream: TcpStream,
     service: RelayService,
@@ -100,7 +106,8 @@ async fn serve_until_admitted(
             return;
         }
     };
-    // Disable Nagle's algorithm, which would hold a relayed datagram back until the previous one is acknowledged.
+    // Disable Nagle's algorithm, which would hold a relayed datagram back until the previous one is
+    // acknowledged.
     stream.set_nodelay(true).ok();
     metrics.http_connections.inc();
     let decided = CancellationToken::new();
@@ -117,8 +124,8 @@ async fn serve_until_admitted(
         tether.let_go();
     } else {
         drop(tether);
-        // Keep the slot until the relay library has noticed that the socket is shut down. It then drops the HTTP request, which
-        // cancels `decided`.
+        // Keep the slot until the relay library has noticed that the socket is shut down. It then drops the
+        // HTTP request, which cancels `decided`.
         decided.cancelled().await;
     }
     metrics.http_connections_closed.inc();
@@ -127,8 +134,9 @@ async fn serve_until_admitted(
 
 /// Serves HTTP until the connection ends or is upgraded to the relay's protocol.
 ///
-/// The guard `undecided` is dropped once no decision about admitting the caller is pending. For that, it is attached to each
-/// request: the relay library keeps the upgrade request until it has admitted or rejected the caller.
+/// The guard `undecided` is dropped once no decision about admitting the caller is pending. For that, it is
+/// attached to each request: the relay library keeps the upgrade request until it has admitted or rejected
+/// the caller.
 fn speak(
     stream: TcpStream,
     service: RelayService,
@@ -140,7 +148,8 @@ fn speak(
         request.extensions_mut().insert(undecided.clone());
         relay.call(request)
     });
-    // The socket must be wrapped in exactly this type, because the relay library downcasts to it after the upgrade.
+    // The socket must be wrapped in exactly this type, because the relay library downcasts to it after the
+    // upgrade.
     let io = TokioIo::new(MaybeTlsStream::Plain(stream));
     http1::Builder::new().serve_connection(io, answer).with_upgrades()
 }

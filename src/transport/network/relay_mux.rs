@@ -1,17 +1,17 @@
 //! Keeps an endpoint connected to all relays of its cluster, and sends each datagram through one that works.
 //!
-//! iroh must not see a relay that can fail. It sends to all relays through one queue, which blocks while a dead relay's
-//! own queue is full, and it never forgets a peer's relay. So iroh gets a single relay, on loopback, at which a stand-in
-//! for each peer passes datagrams to and from the real relays. QUIC sees one path, and the loss of a relay as some lost
-//! packets.
+//! iroh must not see a relay that can fail. It sends to all relays through one queue, which blocks while a
+//! dead relay's own queue is full, and it never forgets a peer's relay. So iroh gets a single relay, on
+//! loopback, at which a stand-in for each peer passes datagrams to and from the real relays. QUIC sees one
+//! path, and the loss of a relay as some lost packets.
 //!
 //! ```text
 //! iroh <-> loopback relay <-> stand-in for a peer <-> link to each relay <-> the peer
 //! ```
 //!
-//! Datagrams go through the relay on which the peer's own datagrams arrive. If none has arrived for `ROUTE_FRESH_MS`,
-//! they go through all relays, and QUIC discards the duplicates. Nothing differs on the wire, so the peer may use plain
-//! iroh.
+//! Datagrams go through the relay on which the peer's own datagrams arrive. If none has arrived for
+//! `ROUTE_FRESH_MS`, they go through all relays, and QUIC discards the duplicates. Nothing differs on the
+//! wire, so the peer may use plain iroh.
 //!
 //! # Invariants
 //! - Sending never waits. A datagram that does not fit in a queue is dropped.
@@ -44,20 +44,21 @@ use super::outbound::Outbound;
 use super::relay_listener;
 use crate::ticket::node::endpoint_id;
 
-/// The most relays that one endpoint uses. Each relay costs a TCP connection, and gets a copy of every datagram for a peer from
-/// which nothing has arrived recently.
+/// The most relays that one endpoint uses. Each relay costs a TCP connection, and gets a copy of every
+/// datagram for a peer from which nothing has arrived recently.
 const RELAYS_MAX_COUNT: usize = 8;
 
-/// The most peers for which the relay multiplexer keeps a `Route`, which remembers the relay that reaches the peer. This is
-/// several times the number of clients that one relay serves. Beyond the limit, the least recently used route is dropped.
+/// The most peers for which the relay multiplexer keeps a `Route`, which remembers the relay that reaches the
+/// peer. This is several times the number of clients that one relay serves. Beyond the limit, the least
+/// recently used route is dropped.
 const ROUTES_MAX_COUNT: usize = 1_024;
 
-/// Time without a datagram from a peer after which datagrams to that peer are sent through all relays. So the loss of a relay
-/// interrupts traffic for about this long.
+/// Time without a datagram from a peer after which datagrams to that peer are sent through all relays. So the
+/// loss of a relay interrupts traffic for about this long.
 const ROUTE_FRESH_MS: u64 = 500;
 
-/// The relay multiplexer, which connects an endpoint to several relays, and presents them to iroh as one relay on loopback.
-/// Dropping it disconnects from the relays.
+/// The relay multiplexer, which connects an endpoint to several relays, and presents them to iroh as one
+/// relay on loopback. Dropping it disconnects from the relays.
 #[derive(derive_more::Debug)]
 #[debug("RelayMux({url:?})")]
 pub(crate) struct RelayMux {
@@ -72,8 +73,8 @@ pub(crate) struct RelayMux {
     _accepting: AbortOnDropHandle<()>,
 }
 
-/// The relay multiplexer's state for one remote peer. It holds the in-process client (`StandIn`) that represents the peer at the
-/// loopback relay, and the real relay that currently reaches the peer.
+/// The relay multiplexer's state for one remote peer. It holds the in-process client (`StandIn`) that
+/// represents the peer at the loopback relay, and the real relay that currently reaches the peer.
 struct Route {
     stand_in: StandIn,
     /// The relay in use, and when the peer's last datagram arrived on it.
@@ -89,13 +90,15 @@ impl Route {
 }
 
 impl RelayMux {
-    /// Whether an endpoint that is configured with `relay` uses the relay multiplexer. True only for an `http` relay. iroh must
-    /// connect to an `https` relay itself, because it learns the endpoint's public address from such a relay.
+    /// Whether an endpoint that is configured with `relay` uses the relay multiplexer. True only for an
+    /// `http` relay. iroh must connect to an `https` relay itself, because it learns the endpoint's public
+    /// address from such a relay.
     pub(crate) fn is_for(relay: &RelayUrl) -> bool {
         relay.scheme() == "http"
     }
 
-    /// Starts the multiplexer and its relay on loopback. `pass` proves to the real relays that this endpoint holds a join ticket.
+    /// Starts the multiplexer and its relay on loopback. `pass` proves to the real relays that this endpoint
+    /// holds a join ticket.
     pub(crate) async fn start(
         secret_key: SecretKey,
         pass: Option<String>,
@@ -128,7 +131,8 @@ impl RelayMux {
         &self.url
     }
 
-    /// Connects to the first `RELAYS_MAX_COUNT` distinct URLs in `relays`, and disconnects from all other relays.
+    /// Connects to the first `RELAYS_MAX_COUNT` distinct URLs in `relays`, and disconnects from all other
+    /// relays.
     pub(crate) fn set_relays(self: &Arc<Self>, relays: impl IntoIterator<Item = RelayUrl>) {
         let mut links = lock(&self.links);
         let mut before = std::mem::take(&mut *links);
@@ -155,9 +159,10 @@ impl RelayMux {
         })
     }
 
-    /// Prepares to dial the node that `info` describes through the relay multiplexer. It connects to that node's relay, unless
-    /// `RELAYS_MAX_COUNT` is reached, and registers the node at the loopback relay. Returns the `NodeInfo` that iroh must dial:
-    /// `info` with the loopback relay in place of the node's relay.
+    /// Prepares to dial the node that `info` describes through the relay multiplexer. It connects to that
+    /// node's relay, unless `RELAYS_MAX_COUNT` is reached, and registers the node at the loopback relay.
+    /// Returns the `NodeInfo` that iroh must dial: `info` with the loopback relay in place of the node's
+    /// relay.
     pub(crate) fn redirect(self: &Arc<Self>, info: &NodeInfo) -> NodeInfo {
         if let Some(url) = info.relay_url.as_ref().and_then(|url| url.parse().ok()) {
             let mut links = lock(&self.links);
@@ -171,22 +176,23 @@ impl RelayMux {
         NodeInfo { relay_url: info.relay_url.as_ref().map(|_| self.url.to_string()), ..info.clone() }
     }
 
-    /// Returns the relay that was last selected for sending to the peer with this public key. A relay is selected when that
-    /// peer's datagrams arrive on it, so this returns `None` if none has arrived.
+    /// Returns the relay that was last selected for sending to the peer with this public key. A relay is
+    /// selected when that peer's datagrams arrive on it, so this returns `None` if none has arrived.
     pub(crate) fn relay_to(&self, key: &PublicKey) -> Option<RelayUrl> {
         lock(&self.routes).get(&endpoint_id(key)?)?.heard.clone().map(|(relay, _)| relay)
     }
 
     fn receive(self: &Arc<Self>, relay: &RelayUrl, peer: EndpointId, datagrams: &Datagrams) {
-        // Ignore datagrams from this endpoint's own key. Adding a route for that key would register it at the loopback relay,
-        // and replace iroh's own connection there.
+        // Ignore datagrams from this endpoint's own key. Adding a route for that key would register it at the
+        // loopback relay, and replace iroh's own connection there.
         if peer == self.own {
             return;
         }
         let mut routes = lock(&self.routes);
         let route = self.route(&mut routes, peer);
-        // Selects the relay for sending to this peer. The current relay stays selected for as long as the peer's datagrams keep
-        // arriving on it. Otherwise the relay that delivers the next datagram is selected, which favors the fastest one.
+        // Selects the relay for sending to this peer. The current relay stays selected for as long as the
+        // peer's datagrams keep arriving on it. Otherwise the relay that delivers the next datagram is
+        // selected, which favors the fastest one.
         if route.fresh_relay().is_none_or(|used| used == relay) {
             route.heard = Some((relay.clone(), route.used_at));
         }

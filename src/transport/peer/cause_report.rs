@@ -15,11 +15,13 @@ use crate::{Dialer, NodeEndpoint};
 /// The code by which `aspen doctor` identifies a finding about a failed connection.
 pub const CONNECTION_FAILS: &str = "connection_fails";
 
-/// Pause between two checks for the causes of failed connections. A cause is reported only after two consecutive checks have found it.
+/// Pause between two checks for the causes of failed connections. A cause is reported only after two
+/// consecutive checks have found it.
 const CHECK_INTERVAL_MS: u64 = 2_000;
 
-/// Periodically diagnoses this node's failed connections, and passes the causes to `publish` as findings for `aspen doctor`.
-/// `publish` returns the findings that are new, and this function logs those. The future never completes.
+/// Periodically diagnoses this node's failed connections, and passes the causes to `publish` as findings for
+/// `aspen doctor`. `publish` returns the findings that are new, and this function logs those. The future
+/// never completes.
 pub fn report_causes(
     dialer: Dialer,
     publish: Box<dyn Fn(Vec<Finding>) -> Vec<Finding> + Send>,
@@ -31,8 +33,8 @@ pub fn report_causes(
             let found = findings(&dialer).await;
             before.retain(|finding| found.contains(finding));
             for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {
-                // Do not log findings of severity `Note`. The only such finding says that a proxy was bypassed, and the code
-                // that bypasses the proxy has logged that already.
+                // Do not log findings of severity `Note`. The only such finding says that a proxy was
+                // bypassed, and the code that bypasses the proxy has logged that already.
                 if severity != Severity::Note {
                     tracing::warn!("{message}; {action}");
                 }
@@ -85,8 +87,8 @@ fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
     Some(Finding::new(Severity::Note, CONNECTION_FAILS, message, cause.action))
 }
 
-/// Returns the known reasons why the peer `node_id` cannot be reached. Returns `None` if a connection to the peer is open, or if
-/// its last dial did not find it unreachable.
+/// Returns the known reasons why the peer `node_id` cannot be reached. Returns `None` if a connection to the
+/// peer is open, or if its last dial did not find it unreachable.
 async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
     dialer.links.failures.lost_for(node_id)?;
     let info = dialer.book().to_dial(node_id)?.info;
@@ -105,8 +107,8 @@ async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
     Some(causes)
 }
 
-/// Makes iroh connect to this node's configured relay server again now, if iroh has never reached that server. By itself, iroh
-/// would retry only every 25 seconds.
+/// Makes iroh connect to this node's configured relay server again now, if iroh has never reached that
+/// server. By itself, iroh would retry only every 25 seconds.
 async fn retry_own_relay(endpoint: &NodeEndpoint) {
     let is_unreached = endpoint.relays.is_none() && endpoint.iroh.home_relay_status().get().is_empty();
     if is_unreached && let Relay::Url(url) = &endpoint.reach.relay {

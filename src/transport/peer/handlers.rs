@@ -21,8 +21,8 @@ pub struct Handlers {
     pub inbox: SnapshotInbox,
     /// Serves the requests that other nodes forward to this node.
     pub forward: Arc<dyn ForwardHandler>,
-    /// Serves the clients that tunnel their requests to this node over iroh, as `aspen connect` does. It is `None` if the node
-    /// has no client port.
+    /// Serves the clients that tunnel their requests to this node over iroh, as `aspen connect` does. It is
+    /// `None` if the node has no client port.
     pub tunnels: Option<Tunnels>,
     /// This node's consensus state, which is notified of each message from the leader.
     pub consensus: Arc<ConsensusState>,

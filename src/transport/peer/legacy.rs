@@ -1,7 +1,9 @@
-//! Recognizes nodes and clients of release 0.1.0, which is incompatible, so that both sides can report why they cannot connect.
+//! Recognizes nodes and clients of release 0.1.0, which is incompatible, so that both sides can report why
+//! they cannot connect.
 //!
-//! Releases 0.1.0 and 0.1.1 both use the ALPNs `aspen/*/1`, but with different messages. So a caller of release 0.1.0 is
-//! recognized by its first message. A dialed node is recognized by probing with an ALPN that only its release accepts.
+//! Releases 0.1.0 and 0.1.1 both use the ALPNs `aspen/*/1`, but with different messages. So a caller of
+//! release 0.1.0 is recognized by its first message. A dialed node is recognized by probing with an ALPN that
+//! only its release accepts.
 
 use std::time::Duration;
 
@@ -23,22 +25,22 @@ const ONLY_IN_0_1_0: &[u8] = b"aspen/actor/1";
 /// A node of release 0.1.1 accepts this ALPN, and one of 0.1.0 does not.
 const ONLY_IN_0_1_1: &[u8] = b"aspen/agent/1";
 
-// The following types describe the first message on each kind of connection in release 0.1.0. Each message begins with the
-// number of its enum variant, which is 0.
+// The following types describe the first message on each kind of connection in release 0.1.0. Each message
+// begins with the number of its enum variant, which is 0.
 
-/// A node's hello in release 0.1.0: the variant number, the IDs of the caller and the callee, the cluster ID, and the caller's
-/// addresses, boot number and incarnation.
+/// A node's hello in release 0.1.0: the variant number, the IDs of the caller and the callee, the cluster ID,
+/// and the caller's addresses, boot number and incarnation.
 type NodeHello = (u8, NodeId, NodeId, Option<ClusterId>, NodeInfo, u64, u64);
 
-/// A request to join in release 0.1.0: the variant number, the cluster ID, the ticket's secret, the caller's incarnation,
-/// whether it wants a vote, and its addresses.
+/// A request to join in release 0.1.0: the variant number, the cluster ID, the ticket's secret, the caller's
+/// incarnation, whether it wants a vote, and its addresses.
 type JoinRequest = (u8, ClusterId, JoinSecret, u64, bool, Option<NodeInfo>);
 
 /// A client's hello in release 0.1.0: the variant number, the cluster ID and the boot number.
 type ClientHello = (u8, Option<ClusterId>, u64);
 
-/// Returns the error message for a node of release 0.1.0 and a node of a later build, which cannot be in one cluster. `old` and
-/// `new` name the two nodes.
+/// Returns the error message for a node of release 0.1.0 and a node of a later build, which cannot be in one
+/// cluster. `old` and `new` name the two nodes.
 pub(crate) fn cannot_mix(old: &str, new: &str) -> String {
     format!(
         "{old} runs Aspen 0.1.0 (protocol version 1), and {new} runs a later build (protocol version 2). The two cannot be in one cluster: stop all members, then start the later build on each of them. It migrates their data"
@@ -58,8 +60,8 @@ fn client_too_old(node_id: NodeId) -> String {
     )
 }
 
-/// Reads and decodes the first message of a connection. If the message has the format of release 0.1.0, this fails, and closes
-/// the connection with an explanation for the peer to print.
+/// Reads and decodes the first message of a connection. If the message has the format of release 0.1.0, this
+/// fails, and closes the connection with an explanation for the peer to print.
 pub(crate) async fn read_opening<T: DeserializeOwned>(
     endpoint: &NodeEndpoint,
     connection: &Connection,
@@ -81,8 +83,8 @@ pub(crate) async fn read_opening<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&bytes)?)
 }
 
-/// If `message` decodes as the opening message of `protocol` in release 0.1.0, returns the text with which to refuse the caller.
-/// `own` is this node's ID.
+/// If `message` decodes as the opening message of `protocol` in release 0.1.0, returns the text with which to
+/// refuse the caller. `own` is this node's ID.
 fn refusal(protocol: &[u8], message: &[u8], own: NodeId) -> Option<String> {
     let this_node = format!("node {own}");
     match protocol {
@@ -104,8 +106,9 @@ fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     rest.is_empty().then_some(message)
 }
 
-/// Whether the node at the other end of `connection` runs release 0.1.0 rather than 0.1.1. To find out, this opens a second
-/// connection and sees which ALPN the node accepts. It sends no message. The caller must set a timeout.
+/// Whether the node at the other end of `connection` runs release 0.1.0 rather than 0.1.1. To find out, this
+/// opens a second connection and sees which ALPN the node accepts. It sends no message. The caller must set a
+/// timeout.
 pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Result<bool, ConnectError> {
     let options = ConnectOptions::new().with_additional_alpns(vec![ONLY_IN_0_1_0.to_vec()]);
     let connecting = Box::pin(endpoint.connect_with_opts(connection.remote_id(), ONLY_IN_0_1_1, options));
@@ -114,8 +117,8 @@ pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Resul
     Ok(probe.alpn() == ONLY_IN_0_1_0)
 }
 
-/// Whether the peer runs release 0.1.0, which would explain why the first exchange on `connection` failed. It may take a second
-/// handshake to find out.
+/// Whether the peer runs release 0.1.0, which would explain why the first exchange on `connection` failed. It
+/// may take a second handshake to find out.
 pub(crate) async fn explains_failure(endpoint: &Endpoint, connection: &Connection) -> bool {
     let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
     uses_alias(connection)

@@ -1,5 +1,5 @@
-//! Carries the calls by which members detect that a node has started on an older copy of its data directory. The
-//! [`Guard`](aspen_raft::guard::Guard) makes these calls.
+//! Carries the calls by which members detect that a node has started on an older copy of its data directory.
+//! The [`Guard`](aspen_raft::guard::Guard) makes these calls.
 
 use aspen_membership::lineage::comparison::{Question, Reply};
 use aspen_model::{NodeId, PublicKey};
@@ -11,8 +11,8 @@ use super::connection::call::call;
 use super::connection::dialer::Dialer;
 use crate::wire::messages::{Compare, ReportDurablePosition};
 
-/// Lets the rollback guard call the other members over this node's connections. The guard uses these calls to detect a node that
-/// has started on an older copy of its data directory.
+/// Lets the rollback guard call the other members over this node's connections. The guard uses these calls to
+/// detect a node that has started on an older copy of its data directory.
 pub(crate) struct Witnesses(pub Dialer);
 
 #[async_trait]

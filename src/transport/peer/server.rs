@@ -1,9 +1,9 @@
-//! Serves the requests of other nodes and of clients. One loop accepts connections, and each connection and each stream
-//! has its own task.
+//! Serves the requests of other nodes and of clients. One loop accepts connections, and each connection and
+//! each stream has its own task.
 //!
 //! # Invariants
-//! A stream that is malformed, is slow or panics affects no other stream. `rate_limit` decides which callers may begin
-//! a handshake.
+//! A stream that is malformed, is slow or panics affects no other stream. `rate_limit` decides which callers
+//! may begin a handshake.
 
 mod rpc;
 pub(crate) mod screening;
@@ -65,11 +65,11 @@ pub struct Server {
     screening: Screening,
     /// QUIC's settings for a connection whose caller is not admitted yet.
     unknown: Arc<ServerConfig>,
-    /// QUIC's settings for a caller that connects from the address of a known node. They are the same as `unknown`, but with
-    /// fewer pings.
+    /// QUIC's settings for a caller that connects from the address of a known node. They are the same as
+    /// `unknown`, but with fewer pings.
     of_peer: Arc<ServerConfig>,
-    /// Log throttles for the warning about a refused hello. Each known caller has its own throttle, and all unknown callers
-    /// share the one under `None`.
+    /// Log throttles for the warning about a refused hello. Each known caller has its own throttle, and all
+    /// unknown callers share the one under `None`.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
     names: watch::Receiver<Option<Arc<NameServer>>>,
@@ -104,15 +104,16 @@ impl Server {
         }
     }
 
-    /// Makes the server also answer nodes that call it by host name and prove that they know the cluster secret. `names` holds
-    /// the `NameServer` that serves those calls, or `None` while this node has no cluster secret.
+    /// Makes the server also answer nodes that call it by host name and prove that they know the cluster
+    /// secret. `names` holds the `NameServer` that serves those calls, or `None` while this node has no
+    /// cluster secret.
     #[must_use]
     pub fn with_names(self, names: watch::Receiver<Option<Arc<NameServer>>>) -> Self {
         Self { names, ..self }
     }
 
-    /// Makes the server also answer the protocol by which nodes tell each other about runs of `aspen-node recover`. `split`
-    /// serves those connections.
+    /// Makes the server also answer the protocol by which nodes tell each other about runs of
+    /// `aspen-node recover`. `split` serves those connections.
     #[must_use]
     pub fn with_split_watch(self, split: Arc<SplitWatch>) -> Self {
         Self { split: Some(split), ..self }
@@ -150,8 +151,9 @@ impl Server {
         }
     }
 
-    /// Serves one connection. `slot` counts it toward the limit of concurrent handshakes. Most protocols hold the slot until the
-    /// caller is admitted or the connection ends. A request to join releases it right after the handshake.
+    /// Serves one connection. `slot` counts it toward the limit of concurrent handshakes. Most protocols hold
+    /// the slot until the caller is admitted or the connection ends. A request to join releases it right
+    /// after the handshake.
     async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Slot) {
         let handlers = &self.handlers;
         let began = Instant::now();
@@ -197,8 +199,8 @@ impl Server {
         }
     }
 
-    /// Performs the hello exchange with a node that has connected, and returns the connection if the node is accepted. Until
-    /// then, `slot` counts the connection toward the limit of concurrent handshakes.
+    /// Performs the hello exchange with a node that has connected, and returns the connection if the node is
+    /// accepted. Until then, `slot` counts the connection toward the limit of concurrent handshakes.
     async fn admit_node(
         &self,
         connection: Connection,
@@ -217,8 +219,8 @@ impl Server {
         Some(connection)
     }
 
-    /// Serves a caller that has found this node by host name, and must prove that it knows the cluster secret. Until it has,
-    /// `slot` counts the connection toward the limit of concurrent handshakes.
+    /// Serves a caller that has found this node by host name, and must prove that it knows the cluster
+    /// secret. Until it has, `slot` counts the connection toward the limit of concurrent handshakes.
     async fn serve_by_name(&self, connection: &Connection, source: Source, slot: Slot) {
         let names = self.names.borrow().clone();
         match names {
@@ -229,7 +231,8 @@ impl Server {
         self.gate.note_unauthenticated(source, Instant::now());
     }
 
-    /// Serves a client. Until it is admitted, `slot` counts the connection toward the limit of concurrent handshakes.
+    /// Serves a client. Until it is admitted, `slot` counts the connection toward the limit of concurrent
+    /// handshakes.
     async fn serve_client(
         &self,
         connection: &Connection,
@@ -238,7 +241,8 @@ impl Server {
         tunnels: Option<&Tunnels>,
     ) {
         let Some(tunnels) = tunnels else { return };
-        // A caller with an unknown key is charged to the rate limit at once, even if it goes on to present a ticket.
+        // A caller with an unknown key is charged to the rate limit at once, even if it goes on to present a
+        // ticket.
         if !self.dialer.endpoint.allowed_keys.knows(&public_key(&connection.remote_id())) {
             self.gate.note_unauthenticated(source, Instant::now());
         }
@@ -249,7 +253,8 @@ impl Server {
         self.tunnels.serve_tunnel(connection, admitted, tunnels).await;
     }
 
-    /// Applies the rate limit to a connection. Returns the connection and its slot if it may begin its handshake.
+    /// Applies the rate limit to a connection. Returns the connection and its slot if it may begin its
+    /// handshake.
     fn let_enter(&self, incoming: Incoming, source: Source) -> Option<(Incoming, Slot)> {
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let now = Instant::now();
@@ -278,8 +283,8 @@ impl Server {
         None
     }
 
-    /// Whether a connection appears to come from a known node. A direct connection must come from a known node's IP address. A
-    /// relayed one must have a known key, which the relay has verified.
+    /// Whether a connection appears to come from a known node. A direct connection must come from a known
+    /// node's IP address. A relayed one must have a known key, which the relay has verified.
     fn is_known_at(&self, addr: &IncomingAddr) -> bool {
         match addr {
             IncomingAddr::Ip(addr) => self.dialer.endpoint.book.is_known_address(addr),
@@ -306,16 +311,17 @@ impl Server {
             let names = self.names.borrow().clone();
             match self.screening.passes(&connection, names.as_deref()).await {
                 true => connection.handshake_completed().await.map(Some),
-                // If screening saw no key for the caller, the handshake has failed. Await the handshake to get its error.
+                // If screening saw no key for the caller, the handshake has failed. Await the handshake to
+                // get its error.
                 false if connection.peer_identity().is_none() => {
                     connection.handshake_completed().await.map(|_| None)
                 }
                 false => Ok(None),
             }
         };
-        // `is_there` says whether the caller's source address is known to be genuine. Only a genuine address is charged to the
-        // rate limit. The address is genuine if the handshake got far enough to reject the caller. After a failed or unfinished
-        // handshake, it may be spoofed unless it was validated before.
+        // `is_there` says whether the caller's source address is known to be genuine. Only a genuine address
+        // is charged to the rate limit. The address is genuine if the handshake got far enough to reject the
+        // caller. After a failed or unfinished handshake, it may be spoofed unless it was validated before.
         let is_there = match tokio::time::timeout(limit, shaken).await {
             Ok(Ok(Some(connection))) => return Some(connection),
             Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,
@@ -328,20 +334,23 @@ impl Server {
                 is_proven
             }
         };
-        // Do not charge a caller that appears to be a known node (see `is_known_at`), whatever the reason for its rejection.
+        // Do not charge a caller that appears to be a known node (see `is_known_at`), whatever the reason for
+        // its rejection.
         if is_there && !self.is_known_at(&addr) {
             self.gate.note_unauthenticated(source, Instant::now());
         }
         None
     }
 
-    /// Reads and answers the caller's hello message, and returns the connection if the caller is accepted. The timeout is long,
-    /// because the handshake has proved that the caller is a known node, and that node may be slow.
+    /// Reads and answers the caller's hello message, and returns the connection if the caller is accepted.
+    /// The timeout is long, because the handshake has proved that the caller is a known node, and that node
+    /// may be slow.
     async fn welcome(&self, connection: Connection, began: Instant) -> Option<Connection> {
         match tokio::time::timeout(SLOW_CONNECT_TIMEOUT, self.answer_hello(&connection, began)).await {
             Ok(Ok(true)) => return self.dialer.keep(&connection).then_some(connection),
             Ok(Ok(false)) => {
-                // The hello was refused. Wait for the caller to close the connection, which it does once it has read the refusal.
+                // The hello was refused. Wait for the caller to close the connection, which it does once it
+                // has read the refusal.
                 let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
             }
@@ -354,8 +363,8 @@ impl Server {
         None
     }
 
-    /// Counts a refused hello. If a log line about this caller is due, it returns the number of refusals since the last
-    /// one.
+    /// Counts a refused hello. If a log line about this caller is due, it returns the number of refusals
+    /// since the last one.
     fn note_refused(&self, key: &PublicKey) -> Option<u64> {
         // Unknown callers share one throttle, because there may be any number of them.
         let caller = self.dialer.endpoint.book.admitted(key);

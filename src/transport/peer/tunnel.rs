@@ -1,8 +1,9 @@
-//! Tunnels connections to a node's client port over iroh, with the protocol `aspen/client/2`. `aspen connect` uses such a tunnel.
+//! Tunnels connections to a node's client port over iroh, with the protocol `aspen/client/2`. `aspen connect`
+//! uses such a tunnel.
 //!
-//! The client sends a `Hello` on the first stream, and the node answers on that stream with a `Report` twice a second. Each
-//! further stream carries the bytes of one TCP connection. A node refuses a client by closing the connection with a code and an
-//! error message.
+//! The client sends a `Hello` on the first stream, and the node answers on that stream with a `Report` twice
+//! a second. Each further stream carries the bytes of one TCP connection. A node refuses a client by closing
+//! the connection with a code and an error message.
 
 mod client;
 mod direct;
@@ -52,7 +53,8 @@ pub(crate) struct Hello {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) has_leader: bool,
-    /// The cluster's ID and members. They are sent in the first report, and afterwards only when they have changed.
+    /// The cluster's ID and members. They are sent in the first report, and afterwards only when they have
+    /// changed.
     pub(crate) cluster: Option<(ClusterId, Vec<Peer>)>,
     /// The address under which the node sees the client, unless the connection is relayed.
     #[serde(deserialize_with = "crate::wire::messages::or_empty")]

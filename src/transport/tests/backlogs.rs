@@ -44,7 +44,8 @@ fn append(
     }
 }
 
-/// Offers requests to a follower. Returns the number that it has read so far, and a task that counts those which it accepts.
+/// Offers requests to a follower. Returns the number that it has read so far, and a task that counts those
+/// which it accepts.
 fn offer(
     follower: &Member,
     requests: Vec<AppendEntriesRequest<TypeConfig>>,

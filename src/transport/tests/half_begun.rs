@@ -15,8 +15,8 @@ use crate::peer::connection::rate_limit::WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT;
 use crate::ticket::node::endpoint_id;
 use crate::wire::messages::{ALPN_RAFT, REFUSED};
 
-/// What a datagram begins with that opens a connection, and one that asks who opens it to show where it is. Other
-/// bits of the byte are protected.
+/// What a datagram begins with that opens a connection, and one that asks who opens it to show where it is.
+/// Other bits of the byte are protected.
 const INITIAL: u8 = 0b1100_0000;
 const RETRY: u8 = 0b1111_0000;
 
@@ -24,8 +24,8 @@ fn is(kind: u8, datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & RETRY == kind)
 }
 
-/// A wire to a node, out of another address of loopback, on which no handshake is finished: it carries what begins
-/// one, and what is needed to prove the address.
+/// A wire to a node, out of another address of loopback, on which no handshake is finished: it carries what
+/// begins one, and what is needed to prove the address.
 async fn wire_to(node: &TestNode, host: u8) -> (SocketAddr, AbortOnDropHandle<()>) {
     let outer = UdpSocket::bind((Ipv4Addr::new(127, 0, 3, host), 0)).await.unwrap();
     outer.connect(node.addr()).await.unwrap();
@@ -55,8 +55,8 @@ async fn wire_to(node: &TestNode, host: u8) -> (SocketAddr, AbortOnDropHandle<()
     (addr, AbortOnDropHandle::new(tokio::spawn(carry)))
 }
 
-/// Begins handshakes over a wire, as many at a time as one source may have and some more, for as long as it is
-/// held.
+/// Begins handshakes over a wire, as many at a time as one source may have and some more, for as long as it
+/// is held.
 fn begin_handshakes(node: &TestNode, caller: &Arc<Caller>, wire: SocketAddr) -> JoinSet<()> {
     let id = endpoint_id(&node.peer().info.public_key).unwrap();
     let mut callers = JoinSet::new();

@@ -67,7 +67,8 @@ impl Relay {
     }
 }
 
-/// Whether the relay has agreed to speak its protocol and sent its challenge; else it has closed the connection.
+/// Whether the relay has agreed to speak its protocol and sent its challenge; else it has closed the
+/// connection.
 async fn is_asked_for_a_key(stream: &mut TcpStream) -> bool {
     let mut said = Vec::new();
     let asked = async {

@@ -1,7 +1,7 @@
 //! The messages between nodes, against the bytes that a build of release 0.1.4 encodes for them.
 //!
-//! There is a sample of each request, and of each variant of a reply that holds a type of openraft. Every line of the fixture
-//! has a name and the bytes in hexadecimal.
+//! There is a sample of each request, and of each variant of a reply that holds a type of openraft. Every
+//! line of the fixture has a name and the bytes in hexadecimal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

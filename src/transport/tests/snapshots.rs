@@ -1,4 +1,5 @@
-//! Snapshots that still grow or whose transfer is cut, and peers of earlier releases, which know fewer offers.
+//! Snapshots that still grow or whose transfer is cut, and peers of earlier releases, which know fewer
+//! offers.
 
 use aspen_model::{NodeId, RangeRequest, Request};
 use aspen_store::copies::snapshot::SnapshotData;
@@ -237,7 +238,8 @@ async fn follower_that_drops_the_offer_gets_all_of_the_snapshot() {
     assert!(received == bytes);
 }
 
-/// Has a node of a cluster with three voters begin a snapshot, which stays incomplete until the syncs of its disk are released.
+/// Has a node of a cluster with three voters begin a snapshot, which stays incomplete until the syncs of its
+/// disk are released.
 async fn growing_snapshot_of(node: &TestNode) -> Snapshot {
     let voters = nodes(&[7, 8, 9].map(|id| Identity::of(id).at(node.addr())));
     let membership = Membership::new(vec![voters.keys().copied().collect()], voters).unwrap();

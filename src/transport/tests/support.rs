@@ -218,7 +218,8 @@ impl TestNode {
         let (asking, stopped) =
             (crate::peer::discovery::gossip::Gossip::new(transport.clone()), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking.ask_members()).await });
-        // A node's guard learns that it has caught up, and that an answer is stale, at the end of each round of questions.
+        // A node's guard learns that it has caught up, and that an answer is stale, at the end of each round
+        // of questions.
         let (guard, stopped) = (transport.guard().clone(), stop.clone());
         tokio::spawn(async move {
             while stopped.run_until_cancelled(tokio::time::sleep(Duration::from_millis(100))).await.is_some()

@@ -10,8 +10,8 @@ use super::join::{CLIENT_TICKET_KIND, JoinSecret, JoinTicket};
 use super::node::NodeTicket;
 use super::saved;
 
-/// A ticket with which a client connects to a cluster. It has the addresses of some members, and optionally a secret with which
-/// one client can get its public key admitted.
+/// A ticket with which a client connects to a cluster. It has the addresses of some members, and optionally a
+/// secret with which one client can get its public key admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct ClientTicket {
@@ -19,7 +19,8 @@ pub struct ClientTicket {
     pub cluster_id: Option<ClusterId>,
     /// Some of the members.
     pub members: Vec<Peer>,
-    /// The secret with which the client gets its key admitted. It is absent in a ticket for a key that is already admitted.
+    /// The secret with which the client gets its key admitted. It is absent in a ticket for a key that is
+    /// already admitted.
     pub secret: Option<JoinSecret>,
 }
 
@@ -49,8 +50,8 @@ impl Ticket for ClientTicket {
 impl FromStr for ClientTicket {
     type Err = ParseClientTicketError;
 
-    /// Parses a client ticket. Also accepts a node's ticket, which has no secret, because a client whose key is already admitted
-    /// needs only an address.
+    /// Parses a client ticket. Also accepts a node's ticket, which has no secret, because a client whose key
+    /// is already admitted needs only an address.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if saved::is_kind::<JoinTicket>(text) {
             return Err(ParseClientTicketError::JoinTicket);

@@ -10,15 +10,15 @@ use sha2::{Digest, Sha256};
 use super::saved;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// The most members whose addresses a join ticket holds. One of them must be up when the ticket is used, but more members make
-/// the ticket longer and harder to copy.
+/// The most members whose addresses a join ticket holds. One of them must be up when the ticket is used, but
+/// more members make the ticket longer and harder to copy.
 pub const JOIN_TICKET_MEMBERS_MAX_COUNT: usize = 5;
 
 /// The prefix of a client ticket's text. Must stay stable.
 pub(crate) const CLIENT_TICKET_KIND: &str = "aspenclient";
 
-/// The random secret in a ticket, which entitles new nodes or a client to be admitted. It is printed only as part of its ticket,
-/// never in debug output.
+/// The random secret in a ticket, which entitles new nodes or a client to be admitted. It is printed only as
+/// part of its ticket, never in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[debug("JoinSecret")]
 pub struct JoinSecret([u8; 32]);
@@ -36,8 +36,8 @@ impl JoinSecret {
     }
 }
 
-/// A ticket with which new nodes join a cluster. It has a secret that admits them, and the addresses of members that can verify
-/// the secret.
+/// A ticket with which new nodes join a cluster. It has a secret that admits them, and the addresses of
+/// members that can verify the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct JoinTicket {
@@ -74,8 +74,8 @@ impl JoinTicket {
     /// line.
     pub fn hide_in(message: &str) -> String {
         [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
-            // The characters that count as part of the ticket, and are hidden. They include upper-case letters and line breaks,
-            // because a ticket may be in upper case or wrapped over lines.
+            // The characters that count as part of the ticket, and are hidden. They include upper-case
+            // letters and line breaks, because a ticket may be in upper case or wrapped over lines.
             let is_of_ticket = |c: char| c.is_ascii_alphanumeric() || matches!(c, '\r' | '\n');
             let lower = message.to_ascii_lowercase();
             let mut shown = String::new();

@@ -1,9 +1,11 @@
-//! Parses tickets in the forms in which people save them: wrapped over lines, quoted, in upper case, or below a comment.
+//! Parses tickets in the forms in which people save them: wrapped over lines, quoted, in upper case, or below
+//! a comment.
 
 use aspen_client::text::encoded_word;
 use iroh_tickets::Ticket;
 
-/// Whether `text` starts with the prefix of the ticket type `T`. Line wrapping, quotes, case and comments are ignored.
+/// Whether `text` starts with the prefix of the ticket type `T`. Line wrapping, quotes, case and comments are
+/// ignored.
 pub(super) fn is_kind<T: Ticket>(text: &str) -> bool {
     encoded_word(text).starts_with(T::KIND)
 }
@@ -12,8 +14,8 @@ pub(super) fn is_kind<T: Ticket>(text: &str) -> bool {
 pub(super) fn decode<T: Ticket>(text: &str) -> Result<T, String> {
     let word = encoded_word(text);
     let ticket = T::decode_string(&word).map_err(|error| error.to_string())?;
-    // Reject any text after the ticket. White space was removed above, and the decoder ignores trailing bytes. Without this
-    // check, a second ticket after the first would be dropped silently.
+    // Reject any text after the ticket. White space was removed above, and the decoder ignores trailing
+    // bytes. Without this check, a second ticket after the first would be dropped silently.
     if text.trim().contains(char::is_whitespace) && ticket.encode_string() != word {
         return Err("other text follows it".to_owned());
     }

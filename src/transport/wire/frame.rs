@@ -2,9 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - Memory for a long message is allocated as its bytes arrive, and never in advance for its announced length.
-//! - Once a message has begun to arrive, reading it is limited by `WIRE_REQUEST_READ_TIMEOUT_MS`. After a timeout, the stream is
-//!   abandoned. Only [`read_message`] leaves the timeout to its caller, because an append may take longer on a slow link.
+//! - Memory for a long message is allocated as its bytes arrive, and never in advance for its announced
+//!   length.
+//! - Once a message has begun to arrive, reading it is limited by `WIRE_REQUEST_READ_TIMEOUT_MS`. After a
+//!   timeout, the stream is abandoned. Only [`read_message`] leaves the timeout to its caller, because an
+//!   append may take longer on a slow link.
 
 use std::time::Duration;
 
@@ -18,12 +20,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Largest message between nodes.
 pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Timeout for reading a message. A stream's first message must arrive completely within this time after the stream is opened.
-/// For a later message, the timeout starts at its first byte, and applies separately to the length and to the body.
+/// Timeout for reading a message. A stream's first message must arrive completely within this time after the
+/// stream is opened. For a later message, the timeout starts at its first byte, and applies separately to the
+/// length and to the body.
 pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
-/// How long a write may wait for the peer to accept a message, such as a batch of answers. This is longer than the request
-/// timeout of the node or client that waits for those answers.
+/// How long a write may wait for the peer to accept a message, such as a batch of answers. This is longer
+/// than the request timeout of the node or client that waits for those answers.
 pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
 
 /// The most bytes that a message's length prefix, a varint, can take.
@@ -32,8 +35,9 @@ const LEN_MAX_BYTES: usize = 4;
 /// The most memory that is allocated for a message before its bytes arrive. Most messages fit.
 const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
 
-/// Limits how fast a message's receive buffer grows. A full buffer is extended by at most this many times the bytes received so
-/// far. The factor is large to keep reallocations few, because each one may copy the buffer.
+/// Limits how fast a message's receive buffer grows. A full buffer is extended by at most this many times the
+/// bytes received so far. The factor is large to keep reallocations few, because each one may copy the
+/// buffer.
 const BUFFER_GROWTH_FACTOR: usize = 32;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);
@@ -60,8 +64,8 @@ pub(crate) enum StreamError {
     Send(String),
 }
 
-/// Reads and decodes the first message of a stream. The read timeout starts at once, because a peer must send that message as
-/// soon as it opens the stream.
+/// Reads and decodes the first message of a stream. The read timeout starts at once, because a peer must send
+/// that message as soon as it opens the stream.
 pub(crate) async fn read_first<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
 ) -> Result<T, StreamError> {
@@ -89,7 +93,8 @@ pub(crate) async fn read_first_bytes(
     in_time(read).await
 }
 
-/// Waits for the next message without a timeout, and reads its length. Returns `None` if the stream ends first.
+/// Waits for the next message without a timeout, and reads its length. Returns `None` if the stream ends
+/// first.
 pub(crate) async fn next_len(
     recv: &mut (impl AsyncRead + Unpin),
     max_bytes: u64,
@@ -114,8 +119,8 @@ pub(crate) async fn read_rest<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
 }
 
-/// Reads and decodes the next message. Returns `None` if the stream ends before a message begins. There is no timeout, so the
-/// caller must detect a stalled stream itself.
+/// Reads and decodes the next message. Returns `None` if the stream ends before a message begins. There is no
+/// timeout, so the caller must detect a stalled stream itself.
 pub(crate) async fn read_message<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<T>, StreamError> {
@@ -124,8 +129,8 @@ pub(crate) async fn read_message<T: DeserializeOwned>(
     Ok(Some(postcard::from_bytes(&read_bytes(recv, len).await?)?))
 }
 
-/// Writes a message's length, and then the message. The caller must set a timeout, and must not use the stream again after that
-/// timeout expires.
+/// Writes a message's length, and then the message. The caller must set a timeout, and must not use the
+/// stream again after that timeout expires.
 ///
 /// The encoded buffer is handed to QUIC without copying. irpc's sender would copy it once more.
 pub(crate) async fn send_message(send: &mut SendStream, message: impl Serialize) -> Result<(), StreamError> {

@@ -1,5 +1,5 @@
-//! The messages between nodes, which are encoded with postcard. Add new fields and variants only at the end. Any other change
-//! needs a new version number in the protocol's ALPN.
+//! The messages between nodes, which are encoded with postcard. Add new fields and variants only at the end.
+//! Any other change needs a new version number in the protocol's ALPN.
 
 use std::net::SocketAddr;
 
@@ -35,18 +35,20 @@ pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
     PROTOCOLS.iter().map(|protocol| protocol.name).chain(aliases).map(<[u8]>::to_vec).collect()
 }
 
-/// Returns the current ALPN of a connection's protocol, even if the connection was negotiated with an older ALPN of that protocol.
+/// Returns the current ALPN of a connection's protocol, even if the connection was negotiated with an older
+/// ALPN of that protocol.
 pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
     Protocol::named(connection.alpn()).map_or(connection.alpn(), |protocol| protocol.name)
 }
 
-/// Whether the connection was negotiated with its protocol's older ALPN (its alias). That means that the peer knows only version
-/// 1 of the protocol.
+/// Whether the connection was negotiated with its protocol's older ALPN (its alias). That means that the peer
+/// knows only version 1 of the protocol.
 pub(crate) fn uses_alias(connection: &Connection) -> bool {
     protocol_of(connection) != connection.alpn()
 }
 
-/// Connects with the protocol `alpn`. Also offers that protocol's older ALPN, its alias, for a peer that knows only that one.
+/// Connects with the protocol `alpn`. Also offers that protocol's older ALPN, its alias, for a peer that
+/// knows only that one.
 ///
 /// An endpoint that lives long enough to see its peers move must dial through its `DialGate` instead.
 pub(crate) async fn connect(
@@ -94,8 +96,9 @@ pub(crate) struct Hello {
     /// The random boot numbers that identify the caller's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The caller's report on its own state: how far its log goes, and whether it votes and serves requests. The report also
-    /// lists the nodes that the caller knows to have started on an older copy of their data directory.
+    /// The caller's report on its own state: how far its log goes, and whether it votes and serves requests.
+    /// The report also lists the nodes that the caller knows to have started on an older copy of their data
+    /// directory.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
@@ -114,14 +117,14 @@ pub(crate) struct Welcome {
     /// The random boot numbers that identify the answering node's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The answering node's report on its own state: how far its log goes, and whether it votes and serves requests. It also has
-    /// the node's response to the `testimony` in the caller's hello.
+    /// The answering node's report on its own state: how far its log goes, and whether it votes and serves
+    /// requests. It also has the node's response to the `testimony` in the caller's hello.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
 
-/// Deserializes a field at the end of a message, and returns the field's default if that fails. This lets a node decode messages
-/// from earlier releases, which do not send the field.
+/// Deserializes a field at the end of a message, and returns the field's default if that fails. This lets a
+/// node decode messages from earlier releases, which do not send the field.
 #[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
 pub(crate) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
@@ -158,13 +161,14 @@ pub(crate) enum Refusal {
         "the cluster has version {version}, and the binary of node {node_id} supports versions up to {supports}: it could not apply all log entries. Install the build that the other members run on node {node_id}, and it continues where it stopped"
     )]
     TooOld { node_id: NodeId, version: ClusterVersion, supports: ClusterVersion },
-    /// The histories of the two nodes are incompatible. This is sent only to a node that supports cluster version 5.
+    /// The histories of the two nodes are incompatible. This is sent only to a node that supports cluster
+    /// version 5.
     #[error("{0}")]
     Apart(String),
 }
 
-/// The RPCs between nodes on `ALPN_RAFT`: Raft's own messages, requests that followers forward to the leader, and calls for
-/// bootstrap, discovery and rollback detection.
+/// The RPCs between nodes on `ALPN_RAFT`: Raft's own messages, requests that followers forward to the leader,
+/// and calls for bootstrap, discovery and rollback detection.
 #[rpc_requests(message = RaftRpcMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RaftRpcProtocol {
@@ -180,19 +184,20 @@ pub(crate) enum RaftRpcProtocol {
     /// The leader transfers its leadership.
     #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
     TransferLeader(TransferLeadership),
-    /// Forwards one request to the leader, on a stream of its own. This is used for reports on disk status, and for reads that
-    /// the leader serves. A member that runs no control actor (the actor that handles changes to the cluster) also uses it to
-    /// request such changes.
+    /// Forwards one request to the leader, on a stream of its own. This is used for reports on disk status,
+    /// and for reads that the leader serves. A member that runs no control actor (the actor that handles
+    /// changes to the cluster) also uses it to request such changes.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
     /// Asks for the cluster's membership.
     #[rpc(tx = oneshot::Sender<Members>)]
     Members(AskMembers),
-    /// A stream of requests that only the leader can serve. Each answer is sent as soon as it is ready, so answers may arrive
-    /// out of order.
+    /// A stream of requests that only the leader can serve. Each answer is sent as soon as it is ready, so
+    /// answers may arrive out of order.
     #[rpc(tx = mpsc::Sender<Numbered<ForwardAnswer>>, rx = mpsc::Receiver<Numbered<ForwardRequest>>)]
     ForwardMany(ForwardStream),
-    /// Asks for the callee's state in a static bootstrap, which creates a cluster from the initial members in the settings.
+    /// Asks for the callee's state in a static bootstrap, which creates a cluster from the initial members in
+    /// the settings.
     #[rpc(tx = oneshot::Sender<BootstrapView>)]
     AskBootstrap(AskBootstrap),
     /// Asks the callee to agree to a static bootstrap.
@@ -204,19 +209,20 @@ pub(crate) enum RaftRpcProtocol {
     /// Sends the membership to a new node.
     #[rpc(tx = oneshot::Sender<()>)]
     ReportMembers(ReportMembers),
-    /// Reports the caller's last committed entry and its vote. The callee remembers them, so that it can later detect a rollback
-    /// of the caller's data. The answer is the furthest such position that the caller has ever reported.
+    /// Reports the caller's last committed entry and its vote. The callee remembers them, so that it can
+    /// later detect a rollback of the caller's data. The answer is the furthest such position that the caller
+    /// has ever reported.
     #[rpc(tx = oneshot::Sender<DurablePosition>)]
     ReportDurablePosition(ReportDurablePosition),
     /// Tells the callee from which address its packets reach the caller, for NAT traversal.
     #[rpc(tx = oneshot::Sender<()>)]
     ReportObservedAddress(ReportObservedAddress),
-    /// Asks for vouchers, which are signed member lists. The callee returns one that it signs for the membership in its log,
-    /// plus those that it has stored from other members.
+    /// Asks for vouchers, which are signed member lists. The callee returns one that it signs for the
+    /// membership in its log, plus those that it has stored from other members.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
-    /// Asks the leader whether its log contains certain entries of the calling follower, to detect diverged logs. This requires
-    /// cluster version 5.
+    /// Asks the leader whether its log contains certain entries of the calling follower, to detect diverged
+    /// logs. This requires cluster version 5.
     #[rpc(tx = oneshot::Sender<Option<Reply>>)]
     Compare(Compare),
 }
@@ -230,8 +236,8 @@ pub(crate) struct AppendStream;
 pub(crate) struct Append {
     /// Raft's request.
     pub request: AppendRequest,
-    /// Facts about the cluster that only the leader knows, which a heartbeat may carry. Releases up to 0.1.3 ignore this field.
-    /// `None` is encoded as no bytes at all.
+    /// Facts about the cluster that only the leader knows, which a heartbeat may carry. Releases up to 0.1.3
+    /// ignore this field. `None` is encoded as no bytes at all.
     #[serde(deserialize_with = "or_empty", skip_serializing_if = "Option::is_none")]
     pub view: Option<Box<LeaderView>>,
 }
@@ -263,8 +269,8 @@ pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskMembers;
 
-/// A follower's request to check for diverged logs. It asks the leader whether the leader's log contains certain entries of the
-/// follower.
+/// A follower's request to check for diverged logs. It asks the leader whether the leader's log contains
+/// certain entries of the follower.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Compare(pub Question);
 
@@ -272,7 +278,8 @@ pub(crate) struct Compare(pub Question);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskVouchers;
 
-/// Asks for a node's state in a static bootstrap, which creates a cluster from the initial members in the settings.
+/// Asks for a node's state in a static bootstrap, which creates a cluster from the initial members in the
+/// settings.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskBootstrap;
 
@@ -288,7 +295,8 @@ pub(crate) struct GossipTo(pub Peer);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportMembers(pub Members);
 
-/// A member's report of how far its log and vote are on disk. The receiver uses it to detect a later rollback of that member's data.
+/// A member's report of how far its log and vote are on disk. The receiver uses it to detect a later rollback
+/// of that member's data.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportDurablePosition {
     /// The random number that identifies this run of the reporting member's process.
@@ -308,21 +316,24 @@ pub(crate) enum SnapshotRpcProtocol {
     /// Sends a finished snapshot in chunks, from its first byte. The transfer cannot be resumed.
     #[rpc(tx = oneshot::Sender<SnapshotReply>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
-    /// Offers a snapshot, and sends it from the offset that the receiver names. Release 0.1.1 drops this stream without an answer.
+    /// Offers a snapshot, and sends it from the offset that the receiver names. Release 0.1.1 drops this
+    /// stream without an answer.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     Offer(OfferSnapshot),
-    /// Offers a snapshot that is still being written. An empty chunk marks its end. A receiver of release 0.1.3 drops this
-    /// stream without an answer. A newer receiver does the same if the announced upper limit does not fit on its disk, because
-    /// it then needs the exact length.
+    /// Offers a snapshot that is still being written. An empty chunk marks its end. A receiver of release
+    /// 0.1.3 drops this stream without an answer. A newer receiver does the same if the announced upper limit
+    /// does not fit on its disk, because it then needs the exact length.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     OfferGrowing(OfferGrowing),
 }
 
-/// The offer of a snapshot that is still being written. The header's `len` is only an upper limit on the snapshot's length.
+/// The offer of a snapshot that is still being written. The header's `len` is only an upper limit on the
+/// snapshot's length.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OfferGrowing(pub InstallSnapshot);
 
-/// The offer of a finished snapshot. The receiver may already have part of it, and answers with the offset to send from.
+/// The offer of a finished snapshot. The receiver may already have part of it, and answers with the offset to
+/// send from.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OfferSnapshot {
     /// The snapshot's metadata and total length.

@@ -1,7 +1,8 @@
-//! Multiplexes many requests and their answers over one stream. Each request has a number, which its answer repeats. One message
-//! carries a batch of requests or answers, in the order in which they become ready.
+//! Multiplexes many requests and their answers over one stream. Each request has a number, which its answer
+//! repeats. One message carries a batch of requests or answers, in the order in which they become ready.
 //!
-//! Nodes forward their clients' requests on such a stream. One end sends ([`client`]), the other answers ([`server`]).
+//! Nodes forward their clients' requests on such a stream. One end sends ([`client`]), the other answers
+//! ([`server`]).
 //!
 //! # Invariants
 //!
@@ -19,12 +20,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::frame::WIRE_MESSAGE_MAX_BYTES;
 
-/// The most requests or answers that are batched into one message. All clients of one node together seldom have more requests in
-/// flight.
+/// The most requests or answers that are batched into one message. All clients of one node together seldom
+/// have more requests in flight.
 pub(crate) const FORWARD_BATCH_MAX_COUNT: usize = 256;
 
-/// The payload size at which a batch of requests or answers is full, and takes no further item. The payload of an answer is the
-/// data that its request has read.
+/// The payload size at which a batch of requests or answers is full, and takes no further item. The payload
+/// of an answer is the data that its request has read.
 const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 const _: () =
@@ -36,8 +37,8 @@ pub(crate) trait Payload {
     fn payload_bytes(&self) -> usize;
 }
 
-/// A batch of requests or answers, each paired with a number. A request's number is unique on its stream, and an answer has the
-/// number of its request.
+/// A batch of requests or answers, each paired with a number. A request's number is unique on its stream, and
+/// an answer has the number of its request.
 #[derive(Debug, Serialize)]
 pub(crate) struct Numbered<T>(pub Vec<(u64, T)>);
 

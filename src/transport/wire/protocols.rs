@@ -1,10 +1,11 @@
-//! The table of protocols that a node serves on its iroh endpoint. For each protocol, it gives the name, who may call it, how a
-//! caller is authenticated, and which handler serves it.
+//! The table of protocols that a node serves on its iroh endpoint. For each protocol, it gives the name, who
+//! may call it, how a caller is authenticated, and which handler serves it.
 //!
 //! This table is a security boundary. Three components read it:
 //!
 //! - The check of a caller's public key after the handshake.
-//! - The screening, which rejects unknown keys during the handshake once there has been a flood of unknown callers.
+//! - The screening, which rejects unknown keys during the handshake once there has been a flood of unknown
+//!   callers.
 //! - The server.
 //!
 //! # Invariants
@@ -27,30 +28,32 @@ pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
 pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
 /// The ALPN on which a machine applies for a node ID, identified by its public key.
 pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
-/// The ALPN on which a member proves its membership to a member that does not know it. The proof is a set of vouchers: member
-/// lists that other members have signed.
+/// The ALPN on which a member proves its membership to a member that does not know it. The proof is a set of
+/// vouchers: member lists that other members have signed.
 pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
-/// The ALPN on which nodes tell each other about runs of `aspen-node recover`. Current members use it, and so do members that a
-/// recovery has removed.
+/// The ALPN on which nodes tell each other about runs of `aspen-node recover`. Current members use it, and so
+/// do members that a recovery has removed.
 pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
 /// The control plane's `ractor_cluster` sessions between members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
-/// The ALPN of the older protocol for management calls, which go to a node's agent. It is used with members that run no control
-/// actor (the actor that handles changes to the cluster).
+/// The ALPN of the older protocol for management calls, which go to a node's agent. It is used with members
+/// that run no control actor (the actor that handles changes to the cluster).
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 
-/// Size limit of a request to join a cluster or to apply for a node ID. Such a request holds a secret and some addresses.
+/// Size limit of a request to join a cluster or to apply for a node ID. Such a request holds a secret and
+/// some addresses.
 pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
-/// Size limit of a request on `ALPN_NAME`. The largest request has the caller's host name, and one public key for each other
-/// host name in the cluster.
+/// Size limit of a request on `ALPN_NAME`. The largest request has the caller's host name, and one public key
+/// for each other host name in the cluster.
 pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
 /// Size limit of the hello, the first message that a tunnel client sends.
 pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
 
-/// Size limit of a message on `ALPN_RECOVERY`, on which nodes report runs of `aspen-node recover`. Release 0.1.3 has the smaller
-/// limit [`NOTICES_MAX_BYTES`]. A message exceeds that limit only if it reports 16 recoveries.
+/// Size limit of a message on `ALPN_RECOVERY`, on which nodes report runs of `aspen-node recover`. Release
+/// 0.1.3 has the smaller limit [`NOTICES_MAX_BYTES`]. A message exceeds that limit only if it reports 16
+/// recoveries.
 pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// One protocol of the peer port.
@@ -58,8 +61,8 @@ pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 pub(crate) struct Protocol {
     /// Its ALPN.
     pub name: &'static [u8],
-    /// The older ALPN that release 0.1.1 uses for this protocol. Release 0.1.0 uses that ALPN too, but with incompatible
-    /// messages, which `legacy.rs` recognizes.
+    /// The older ALPN that release 0.1.1 uses for this protocol. Release 0.1.0 uses that ALPN too, but with
+    /// incompatible messages, which `legacy.rs` recognizes.
     pub alias: Option<&'static [u8]>,
     pub callers: Callers,
     /// The largest message that is read from a caller that is not admitted.
@@ -68,8 +71,8 @@ pub(crate) struct Protocol {
     pub handler: Handler,
 }
 
-/// Which callers may use a protocol. The caller's key is checked after the handshake, and the connection is closed if the key
-/// does not qualify.
+/// Which callers may use a protocol. The caller's key is checked after the handshake, and the connection is
+/// closed if the key does not qualify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Callers {
     Members,
@@ -87,14 +90,15 @@ pub(crate) enum Proof {
     ClientKeyOrTicket,
     JoinTicket,
     ClusterSecret,
-    /// The caller's public key must be listed in the settings, or belong to a former member. A join ticket is normally accepted
-    /// too. It is not accepted after a flood of unknown callers, because the node then rejects unknown keys during the
-    /// handshake.
+    /// The caller's public key must be listed in the settings, or belong to a former member. A join ticket is
+    /// normally accepted too. It is not accepted after a flood of unknown callers, because the node then
+    /// rejects unknown keys during the handshake.
     MachineKey,
     /// The caller must present vouchers (signed member lists) that show it to be a member.
     Vouchers,
-    /// The caller must send a statement: its report of runs of `aspen-node recover`. The statement's author must be a current or
-    /// past member, or be listed in the settings. The author is the signer, or the caller itself if the statement is unsigned.
+    /// The caller must send a statement: its report of runs of `aspen-node recover`. The statement's author
+    /// must be a current or past member, or be listed in the settings. The author is the signer, or the
+    /// caller itself if the statement is unsigned.
     SignedStatement,
 }
 
@@ -113,8 +117,8 @@ pub(crate) enum Handler {
     Recovery,
 }
 
-/// All protocols that this node serves. If a caller offers several ALPNs, the handshake prefers any protocol's name to any
-/// alias, and otherwise prefers earlier rows.
+/// All protocols that this node serves. If a caller offers several ALPNs, the handshake prefers any
+/// protocol's name to any alias, and otherwise prefers earlier rows.
 pub(crate) static PROTOCOLS: [Protocol; 10] = [
     Protocol {
         name: ALPN_RAFT,
@@ -204,8 +208,8 @@ impl Protocol {
         PROTOCOLS.iter().find(|protocol| protocol.name == alpn || protocol.alias == Some(alpn))
     }
 
-    /// Returns the protocol of an incoming connection. The handshake accepts only ALPNs in the table. As a safe fallback, any
-    /// other ALPN is treated as Raft's protocol, which admits no unknown key.
+    /// Returns the protocol of an incoming connection. The handshake accepts only ALPNs in the table. As a
+    /// safe fallback, any other ALPN is treated as Raft's protocol, which admits no unknown key.
     pub(crate) fn accepted(alpn: &[u8]) -> &'static Self {
         Self::named(alpn).or_else(|| Self::named(ALPN_RAFT)).expect("the table has Raft's protocol")
     }

@@ -1,11 +1,13 @@
-//! Raft's requests and replies as they are sent between nodes, and their conversions from and to openraft's types.
+//! Raft's requests and replies as they are sent between nodes, and their conversions from and to openraft's
+//! types.
 //!
-//! openraft changes its messages from one version to the next, but members of different releases must understand each other.
-//! So only these types are encoded. Each conversion names every field, and stops compiling if openraft adds one.
+//! openraft changes its messages from one version to the next, but members of different releases must
+//! understand each other. So only these types are encoded. Each conversion names every field, and stops
+//! compiling if openraft adds one.
 //!
 //! # Invariants
-//! The encoding must stay stable. That includes the log IDs, votes and entries inside, which are also stored on disk.
-//! `transport/tests/samples.rs` compares all of it with the bytes that release 0.1.4 sends.
+//! The encoding must stay stable. That includes the log IDs, votes and entries inside, which are also stored
+//! on disk. `transport/tests/samples.rs` compares all of it with the bytes that release 0.1.4 sends.
 
 use aspen_model::NodeId;
 use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
@@ -48,7 +50,8 @@ pub(crate) enum AppendRefusal {
 
 pub(crate) fn append_reply(result: AppendResult<TypeConfig>) -> AppendReply {
     result.map_err(|error| match error {
-        // openraft's hint of where the logs diverge is not sent. Without it, the leader finds the common prefix by a binary search.
+        // openraft's hint of where the logs diverge is not sent. Without it, the leader finds the common
+        // prefix by a binary search.
         AppendError::Conflict { log_id, hint: _ } => AppendRefusal::Conflict(log_id),
         AppendError::HigherVote(vote) => AppendRefusal::HigherVote(vote),
     })
@@ -66,7 +69,8 @@ pub(crate) fn append_result(reply: AppendReply) -> AppendResult<TypeConfig> {
 pub(crate) struct VoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether the leader has asked the candidate to take over. If so, the voter does not wait for that leader's lease to expire.
+    /// Whether the leader has asked the candidate to take over. If so, the voter does not wait for that
+    /// leader's lease to expire.
     is_transfer: bool,
 }
 
@@ -78,11 +82,13 @@ impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
 }
 
 impl VoteRequest {
-    /// Converts this message into openraft's vote request. `own` is the current Raft vote of the node that received the message.
+    /// Converts this message into openraft's vote request. `own` is the current Raft vote of the node that
+    /// received the message.
     ///
-    /// openraft honours a leadership transfer only if the request's `leadership_transfer_from` equals the receiver's current
-    /// vote. The wire message has only the flag `is_transfer`, so this sets that field to `own`. If the receiver has already
-    /// reached the candidate's term, the transfer is outdated, and the field is `None`.
+    /// openraft honours a leadership transfer only if the request's `leadership_transfer_from` equals the
+    /// receiver's current vote. The wire message has only the flag `is_transfer`, so this sets that field to
+    /// `own`. If the receiver has already reached the candidate's term, the transfer is outdated, and the
+    /// field is `None`.
     pub(crate) fn for_voter(self, own: Vote) -> raft::VoteRequest<TypeConfig> {
         let Self { vote, last_log_id, is_transfer } = self;
         let counts = is_transfer && own.leader_id().term < vote.leader_id().term;
@@ -166,6 +172,6 @@ impl From<TransferRefusal> for TransferLeaderError<TypeConfig> {
     }
 }
 
-/// The answer to a snapshot: the receiver's current vote, or why the transfer has failed. If that vote is later than the
-/// sender's, the snapshot was not installed.
+/// The answer to a snapshot: the receiver's current vote, or why the transfer has failed. If that vote is
+/// later than the sender's, the snapshot was not installed.
 pub(crate) type SnapshotReply = Result<Vote, String>;

@@ -1,5 +1,6 @@
-//! Clusters whose client ports are secured by their secret alone. The program is curl, with a CA file and a client
-//! token. It opens a new connection for each request, so it verifies every certificate that a member presents.
+//! Clusters whose client ports are secured by their secret alone. The program is curl, with a CA file and a
+//! client token. It opens a new connection for each request, so it verifies every certificate that a member
+//! presents.
 
 use std::fs;
 use std::net::SocketAddr;

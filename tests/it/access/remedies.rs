@@ -1,6 +1,7 @@
 //! The remedies of SECURITY.md, followed step by step. Those for certificates are in `tls/remedies.rs`.
 //!
-//! Each test shows that a credential works, applies its remedy, and checks that it is refused while the rightful ones work.
+//! Each test shows that a credential works, applies its remedy, and checks that it is refused while the
+//! rightful ones work.
 
 mod administrator;
 mod clients;
@@ -27,8 +28,8 @@ const NEW_SECRET: &str = "the-new-secret-of-the-cluster-with-32-bytes";
 /// Declares the user app, whose password is in each machine's file `password`.
 const APP: &str = "users.app = { password_file = 'PASSWORD_FILE', roles = ['root'] }";
 
-/// Three machines, `m1` to `m3`, that form a cluster from a list of hosts. Each has its own copy of every secret.
-/// Authentication is on, and the user root has no password.
+/// Three machines, `m1` to `m3`, that form a cluster from a list of hosts. Each has its own copy of every
+/// secret. Authentication is on, and the user root has no password.
 struct Machines {
     nodes: Vec<Node>,
     dir: TempDir,

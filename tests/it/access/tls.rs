@@ -114,7 +114,8 @@ async fn put(node: &Node, files: TlsFiles) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// For each version of TLS, whether a server answers a client that shows this certificate and signs with this key.
+/// For each version of TLS, whether a server answers a client that shows this certificate and signs with this
+/// key.
 fn answers(server: SocketAddr, dir: &Path, certificate: &str, key: &str) -> Vec<bool> {
     let key = read_key(&dir.join(format!("{key}.key"))).unwrap();
     let key = provider().key_provider.load_private_key(key).unwrap();

@@ -1,4 +1,5 @@
-//! The two orders in which docs/access.md turns authentication on, each under programs that must not notice it.
+//! The two orders in which docs/access.md turns authentication on, each under programs that must not notice
+//! it.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -87,7 +88,8 @@ impl Members {
     }
 }
 
-/// Programs of the user `shop`: writers with Aspen's client on one member, and a watch of etcd's Go client on another.
+/// Programs of the user `shop`: writers with Aspen's client on one member, and a watch of etcd's Go client on
+/// another.
 struct Programs {
     client: KvClient,
     writers: Load,
@@ -148,7 +150,8 @@ async fn without_a_node_token_programs_get_their_passwords_first() {
         return skipped("without_a_node_token_programs_get_their_passwords", "etcdctl is not on the PATH");
     }
     let members = Members::start("");
-    // The Go client of etcd 3.4 never logs in if authentication was off when it connected, so the manual gives it a client token.
+    // The Go client of etcd 3.4 never logs in if authentication was off when it connected, so the manual
+    // gives it a client token.
     let version = Command::new("etcdctl").arg("version").output().unwrap().stdout;
     let is_old = version.starts_with(b"etcdctl version: 3.4");
     let token = is_old.then(|| members.administer("client add shop --role shop --token"));

@@ -1,4 +1,5 @@
-//! Unauthenticated peers by the thousand: none of them gets in, nothing is left of them, and the cluster goes on.
+//! Unauthenticated peers by the thousand: none of them gets in, nothing is left of them, and the cluster goes
+//! on.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -153,8 +154,8 @@ fn iroh_figure(node: &Node, name: &str) -> f64 {
     value.unwrap_or_else(|| panic!("{name} is missing in {page}"))
 }
 
-/// Two peers, to and from each of which there may be a connection for each of the five lanes. Some are opened only when
-/// they are needed, as those of a member through which the client comes to write.
+/// Two peers, to and from each of which there may be a connection for each of the five lanes. Some are opened
+/// only when they are needed, as those of a member through which the client comes to write.
 const MEMBERS_CONNECTIONS_MAX: f64 = 20.0;
 
 fn open_connections(node: &Node) -> f64 {

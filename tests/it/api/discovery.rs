@@ -1,4 +1,5 @@
-//! How clients, probes and scrapers find a node: advertised URLs, host names, the metrics port, etcd's checks.
+//! How clients, probes and scrapers find a node: advertised URLs, host names, the metrics port, etcd's
+//! checks.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;

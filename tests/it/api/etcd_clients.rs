@@ -1,5 +1,5 @@
-//! What clients of etcd count on: watches, leases, locks and users, also while leaders die. The test suites of such clients
-//! run in `tests/e2e/etcd-clients/run.sh`.
+//! What clients of etcd count on: watches, leases, locks and users, also while leaders die. The test suites
+//! of such clients run in `tests/e2e/etcd-clients/run.sh`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;

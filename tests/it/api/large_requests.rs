@@ -36,7 +36,8 @@ async fn single(flags: &[&str]) -> (TempDir, Node, Grpc) {
     (dir, node, client)
 }
 
-/// A value that differs from those of other numbers. Of the long ones, only those of odd numbers can be compressed.
+/// A value that differs from those of other numbers. Of the long ones, only those of odd numbers can be
+/// compressed.
 fn value(number: usize, bytes: usize) -> Bytes {
     if bytes > 100 && number.is_multiple_of(2) {
         noise(number, bytes).into()
@@ -140,8 +141,8 @@ async fn reply_above_64_mib_is_of_one_revision_although_that_is_deleted_and_comp
 #[tokio::test(flavor = "multi_thread")]
 async fn long_list_from_disk_has_values_of_every_stored_form() {
     let (_dir, mut node, client) = single(&[]).await;
-    // Rows of 4 KiB and 70 KB are stored in two parts, unless they are compressed. The list is longer than what is kept
-    // from its first pass.
+    // Rows of 4 KiB and 70 KB are stored in two parts, unless they are compressed. The list is longer than
+    // what is kept from its first pass.
     let noise: Bytes = (0..80_000).map(|_| rand::random::<u8>()).collect();
     let value_of = |number: usize| match [0, 100, 4_096, 3_000, 70_000, 4_500, 600_000][number % 7] {
         bytes if bytes > noise.len() || number.is_multiple_of(3) => value(number, bytes),

@@ -1,4 +1,5 @@
-//! Transactions of `POST /write` that etcd's API refuses: keys that are written twice, and ranges that are cut.
+//! Transactions of `POST /write` that etcd's API refuses: keys that are written twice, and ranges that are
+//! cut.
 
 use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
 use aspen_model::messages::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};

@@ -1,5 +1,5 @@
-//! Nodes whose wall clock jumps 25 hours, 32 days and 400 days ahead, by libfaketime. What has a life span ends, and
-//! everything else goes on.
+//! Nodes whose wall clock jumps 25 hours, 32 days and 400 days ahead, by libfaketime. What has a life span
+//! ends, and everything else goes on.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! A member that is far behind, here because its disk takes no entries, still serves its clients through the leader.
+//! A member that is far behind, here because its disk takes no entries, still serves its clients through the
+//! leader.
 
 use std::fmt::Debug;
 

@@ -1,4 +1,5 @@
-//! Restores and checks of backup chains whose files the tests write, so that they choose the times and the faults.
+//! Restores and checks of backup chains whose files the tests write, so that they choose the times and the
+//! faults.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -335,7 +335,8 @@ async fn backup_of_a_cluster_without_a_quorum_is_refused_and_leaves_no_file() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-/// After a restore the cluster knows no older session: whoever has seen no revision since cannot send a write again.
+/// After a restore the cluster knows no older session: whoever has seen no revision since cannot send a write
+/// again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_by_hand_outlives_the_leader_also_after_a_restore() {
     let dir = tempfile::tempdir().unwrap();
@@ -370,7 +371,8 @@ async fn assert_holds_keys_of_0_1_0(node: &Node) {
     assert_eq!(found.collect::<Value>(), expected);
 }
 
-/// The steps that restore the backup of 0.1.0 with its chunks as they are in the file, as that release sends them.
+/// The steps that restore the backup of 0.1.0 with its chunks as they are in the file, as that release sends
+/// them.
 fn steps_of_0_1_0() -> Vec<Value> {
     let file = fs::read(releases::fixture("0.1.0/backup.aspen")).unwrap();
     let word = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().unwrap());

@@ -98,7 +98,8 @@ impl Store {
         wait_until("the chain has the changes", is_stored);
     }
 
-    /// Runs a command through a proxy, which holds the request `line` with this number until `meanwhile` has returned.
+    /// Runs a command through a proxy, which holds the request `line` with this number until `meanwhile` has
+    /// returned.
     fn race(
         &self,
         words: &str,

@@ -1,4 +1,5 @@
-//! Backups to a store that misbehaves as Amazon S3 and caches can. tests/e2e/s3 has the tests with a real store.
+//! Backups to a store that misbehaves as Amazon S3 and caches can. tests/e2e/s3 has the tests with a real
+//! store.
 
 use std::sync::{Arc, Mutex};
 
@@ -51,7 +52,8 @@ impl Store {
     }
 }
 
-/// Runs a command against a store in which one step fails `times` times. Returns the exit code, the errors and the store.
+/// Runs a command against a store in which one step fails `times` times. Returns the exit code, the errors
+/// and the store.
 async fn run(
     cluster: &Cluster,
     line: &str,

@@ -50,7 +50,8 @@ impl User {
         self.shell(&format!("aspen --addr {} --token-file 'the token' {arguments}", self.node.http()))
     }
 
-    /// Runs a script up to its first failure, checks its exit code and a part of its output, and returns that output.
+    /// Runs a script up to its first failure, checks its exit code and a part of its output, and returns that
+    /// output.
     #[track_caller]
     pub(super) fn runs(&self, script: &str, code: i32, part: &str) -> String {
         let variables = format!("ASPEN_ADDR={} ASPEN_TOKEN_FILE='the token' TMPDIR=$PWD", self.node.http());

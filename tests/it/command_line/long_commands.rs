@@ -69,7 +69,8 @@ fn aspen_at(node: &Node, addresses: &[SocketAddr], arguments: &[&str]) -> Comman
     command
 }
 
-/// A proxy for a node. It calls `before` with each chunk of a request and the client's connection, and then passes the chunk on.
+/// A proxy for a node. It calls `before` with each chunk of a request and the client's connection, and then
+/// passes the chunk on.
 fn proxy(node: &Node, before: impl Fn(&[u8], &mut TcpStream) + Clone + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

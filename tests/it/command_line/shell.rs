@@ -16,7 +16,8 @@ const CTRL_C: &str = "\x03";
 const CTRL_D: &str = "\x04";
 const UP: &str = "\x1b[A";
 
-/// The editor switches bracketed paste on once for each line that it reads. It may draw the prompt many times.
+/// The editor switches bracketed paste on once for each line that it reads. It may draw the prompt many
+/// times.
 const NEW_PROMPT: &str = "\x1b[?2004h";
 
 /// A node, and a user with a home.

@@ -1,6 +1,7 @@
 //! Parses every command that a message, a help text, an alert or the dashboard suggests.
 //!
-//! The messages are read from `tests/snapshots/messages/`, which `scripts/check/messages.py` keeps equal to the source.
+//! The messages are read from `tests/snapshots/messages/`, which `scripts/check/messages.py` keeps equal to
+//! the source.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Replays the examples of each release's HTTP documentation.
 //!
-//! A reply may have more fields than it had, and other wording in its messages. Every other difference is listed here with
-//! its reason.
+//! A reply may have more fields than it had, and other wording in its messages. Every other difference is
+//! listed here with its reason.
 
 use serde_json::Value;
 
@@ -11,8 +11,8 @@ use crate::documentation::http_api::{matches, replay};
 /// Fields whose text is for people.
 const PROSE: [&str; 4] = ["message", "action", "detail", "reason"];
 
-/// A new store of this release was at revision 0. etcd's clients need it to be at 1, so every revision that the store
-/// assigns is one higher.
+/// A new store of this release was at revision 0. etcd's clients need it to be at 1, so every revision that
+/// the store assigns is one higher.
 const COUNTS_FROM_ZERO: &str = "0.1.0";
 
 /// A text in the documented replies of a release that differs today.
@@ -56,7 +56,8 @@ const DIFFERENCES: &[Difference] = &[
     },
 ];
 
-/// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is dropped.
+/// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is
+/// dropped.
 fn pattern(documented: &str) -> Option<Value> {
     let (mut json, mut in_string, mut is_escaped) = (String::new(), false, false);
     let documented = documented.replace(",…}", "}").replace(",…,\"", ",\"").replace("{…}", "{}");

@@ -1,6 +1,7 @@
 //! Checks that everything in each release's `interface.txt` still exists.
 //!
-//! `scripts/freeze-interface.py` writes those lists from a release's source and binaries. Each line begins with its kind:
+//! `scripts/freeze-interface.py` writes those lists from a release's source and binaries. Each line begins
+//! with its kind:
 //!
 //! ```text
 //! command aspen put: 2                          the number of positional arguments
@@ -42,7 +43,8 @@ const SUPERSEDED: [&str; 4] = [
     "error command_too_large 413",
     // Permissions decide whether a client over iroh may restore, and a refusal is `permission_denied`.
     "error not_over_iroh 403",
-    // A compaction takes effect at once and is purged in the background, so `aspen compact` never has to be run again.
+    // A compaction takes effect at once and is purged in the background, so `aspen compact` never has to be
+    // run again.
     "error unfinished",
     // A command that cannot open its iroh endpoint reports `unreachable`, as `aspen connect` does in 0.1.1.
     "error no_socket",

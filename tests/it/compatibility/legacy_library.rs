@@ -1,4 +1,5 @@
-//! Programs written against release 0.1.0: its two examples, each method of its clients, and `aspen bench --iroh`.
+//! Programs written against release 0.1.0: its two examples, each method of its clients, and
+//! `aspen bench --iroh`.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

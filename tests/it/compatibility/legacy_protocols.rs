@@ -1,5 +1,5 @@
-//! A node that meets a node or a client of an earlier release. The first messages of those releases were recorded from
-//! their binaries, and an endpoint with their ALPNs stands in for a node that is called.
+//! A node that meets a node or a client of an earlier release. The first messages of those releases were
+//! recorded from their binaries, and an endpoint with their ALPNs stands in for a node that is called.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

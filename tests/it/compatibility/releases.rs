@@ -1,11 +1,12 @@
 //! What a release has stored opens intact in this build.
 //!
-//! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after a clean
-//! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
-//! Release 0.1.2 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
-//! From release 0.1.3 on, each also has a backup chain, and its data has compressed values and times of revisions.
-//! From release 0.1.4 on, each also has an export, its backups are compressed, and its log has a lineage.
-//! Releases 0.1.5 and 0.1.6 have the same formats, but openraft 0.10.2 and redb 5 wrote them.
+//! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after
+//! a clean stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for
+//! tests alone. Release 0.1.2 also has a backup with a value that is stored in several rows, and a snapshot
+//! in etcd's format. From release 0.1.3 on, each also has a backup chain, and its data has compressed values
+//! and times of revisions. From release 0.1.4 on, each also has an export, its backups are compressed, and
+//! its log has a lineage. Releases 0.1.5 and 0.1.6 have the same formats, but openraft 0.10.2 and redb 5
+//! wrote them.
 
 mod backup;
 mod chain;
@@ -46,7 +47,8 @@ fn expected_after_kill(release: &str) -> Value {
     expected
 }
 
-/// Reads an expected file of 0.1.3 or a later release, and adds what its samples hold but the file leaves out.
+/// Reads an expected file of 0.1.3 or a later release, and adds what its samples hold but the file leaves
+/// out.
 fn expected_of(release: &str, file: &str) -> Value {
     let (cluster_id, cluster_version) = match release {
         "0.1.3" => ("2b7034a7-5d0b-4891-81d7-781d9293868f", 4),

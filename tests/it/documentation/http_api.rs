@@ -1,5 +1,5 @@
-//! Checks the documentation of the HTTP API against a node: the examples of docs/http-api.md and docs/http-admin.md,
-//! which run in order on one node, and the routes of the OpenAPI description.
+//! Checks the documentation of the HTTP API against a node: the examples of docs/http-api.md and
+//! docs/http-admin.md, which run in order on one node, and the routes of the OpenAPI description.
 
 mod openapi;
 

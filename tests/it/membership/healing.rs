@@ -84,7 +84,8 @@ impl Fleet {
         fs::remove_dir_all(&self.nodes[n].dir).unwrap();
     }
 
-    /// Copies the disk of a machine, which then starts again. The copy lacks that start, so it is rolled back at any speed of the test.
+    /// Copies the disk of a machine, which then starts again. The copy lacks that start, so it is rolled back
+    /// at any speed of the test.
     fn back_up(&mut self, n: usize, members: &[(usize, u64)]) -> TempDir {
         let backup = self.unmount(n);
         self.nodes[n].spawn();
@@ -110,7 +111,8 @@ impl Fleet {
         disk
     }
 
-    /// Waits until exactly these machines are members, and vote under these IDs. Each must have all earlier writes.
+    /// Waits until exactly these machines are members, and vote under these IDs. Each must have all earlier
+    /// writes.
     fn settles(&mut self, members: &[(usize, u64)]) {
         println!("phase: the members become {members:?}");
         let expected: Vec<Value> = members.iter().map(|(n, id)| json!([format!("m{n}"), id, true])).collect();
@@ -242,7 +244,8 @@ fn a_wiped_machine_returns_by_a_valid_ticket_or_by_its_key() {
     }
 }
 
-/// Machines that have joined by name one after the other, so that machine N is node N + 1. Returns their secret's setting too.
+/// Machines that have joined by name one after the other, so that machine N is node N + 1. Returns their
+/// secret's setting too.
 fn grown_by_names(count: usize, voters: usize, more: &str) -> (Fleet, String) {
     let mut fleet = Fleet::new(count as u64);
     let secret = fleet.secret("cluster_secret", &"a".repeat(32));
@@ -355,7 +358,8 @@ fn members_that_have_exchanged_their_hosts_heal_after_a_wipe() {
     fleet.settles(&[(0, 1), (2, 2), (1, 4)]);
 }
 
-/// To the members, a copy that takes the address of its original looks as if that had been switched off and restored.
+/// To the members, a copy that takes the address of its original looks as if that had been switched off and
+/// restored.
 #[test]
 fn originals_return_after_copies_have_taken_their_addresses() {
     let mut fleet = Fleet::new(3);

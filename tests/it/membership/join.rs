@@ -273,8 +273,8 @@ fn a_node_that_took_a_ticket_and_cannot_be_reached_costs_no_quorum() {
     wait_until("node 2 is a member", || ids(&one, |_| true) == [1, 2]);
     two.kill();
     assert_eq!(voters(&one), [1], "it was not there for long enough to get a vote");
-    // The node has all of the log, so only a new request shows the leader that it is gone. The leader may still be
-    // adding the node, and refuses other changes until that times out.
+    // The node has all of the log, so only a new request shows the leader that it is gone. The leader may
+    // still be adding the node, and refuses other changes until that times out.
     let mut answer = one.post("/change-membership", &json!({ "voters": [1, 2] }));
     wait_within(Duration::from_millis(MEMBERSHIP_TIMEOUT_MS) + PATIENCE, "the leader has asked", || {
         if answer.status == 409 {

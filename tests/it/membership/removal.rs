@@ -78,7 +78,8 @@ fn a_member_that_needs_the_relay_learns_of_its_removal() {
         node
     });
     wait_until("all three vote", || voters(&third).len() == 3);
-    // The leader refuses the removal until it has heard from the second node, which may be slow to reach it through the relay.
+    // The leader refuses the removal until it has heard from the second node, which may be slow to reach it
+    // through the relay.
     wait_until("the third is removed", || aspen(&[&first], &["member", "remove", "3"]).status.success());
     wait_until("its status says so", || cluster(&third)["state"] == "removed");
     wait_for_log(&first, &["which is no longer admitted"]);

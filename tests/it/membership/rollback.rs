@@ -1,5 +1,5 @@
-//! Members whose data directory is put back to an earlier copy, which do not count any more, and members that only lost
-//! their power, which do.
+//! Members whose data directory is put back to an earlier copy, which do not count any more, and members that
+//! only lost their power, which do.
 
 use std::fs;
 use std::path::Path;
@@ -122,7 +122,8 @@ async fn a_copy_from_the_time_of_one_voter_admits_the_later_members_and_is_refus
     put_back(&grown.nodes[0], earlier.path());
     grown.nodes[0].start();
     wait_for_log(&grown.nodes[0], &["has signed a membership that its log lacks"]);
-    // It knows of nobody and elects itself, so a member that does not call it may only find that their histories differ.
+    // It knows of nobody and elects itself, so a member that does not call it may only find that their
+    // histories differ.
     wait_until("a member is told that it was rolled back", || {
         grown.nodes[1..]
             .iter()

@@ -152,7 +152,8 @@ async fn the_steps_of_the_simulated_flow_are_counted_by_real_nodes() {
     // The steps of tests/sim/src/scenarios/hiqlite_flow.rs, and a follower that lacks the log.
     let dir = TempDir::new().unwrap();
     let config = dir.path().join("aspen.toml");
-    // A busy machine must cause no election: a new leader sends no snapshot to a follower that has never answered it.
+    // A busy machine must cause no election: a new leader sends no snapshot to a follower that has never
+    // answered it.
     let timeouts = "election_timeout_min_ms = 2500\nelection_timeout_max_ms = 3500";
     fs::write(&config, format!("[raft]\nsnapshot_every_entries = {SNAPSHOT_EVERY}\n{timeouts}\n")).unwrap();
     let flags = ["--config", config.to_str().expect("temporary directories have names in UTF-8")];

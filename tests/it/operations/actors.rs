@@ -1,4 +1,5 @@
-//! The actor cluster of real nodes: every change passes the leader's control actor, from whichever member it comes.
+//! The actor cluster of real nodes: every change passes the leader's control actor, from whichever member it
+//! comes.
 
 use aspen_model::NodeState;
 use serde_json::{Value, json};

@@ -21,7 +21,8 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).expect("milliseconds fit")
 }
 
-/// A node counts as lost from the start of its first unanswered poll, which may have been in flight when the fault came.
+/// A node counts as lost from the start of its first unanswered poll, which may have been in flight when the
+/// fault came.
 fn fits_fault(since_ms: u64, fault_ms: u64) -> bool {
     since_ms <= now_ms() && Duration::from_millis(fault_ms.saturating_sub(since_ms)) < GLANCE
 }

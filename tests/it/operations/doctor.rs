@@ -103,7 +103,8 @@ fn scrubbing_often(node: Node) -> Node {
 #[test]
 fn a_member_with_another_value_under_valid_checksums_is_named_until_it_agrees() {
     let dir = tempfile::tempdir().unwrap();
-    // From cluster version 5 on, the running hash would keep the node with the state of its copy from connecting.
+    // From cluster version 5 on, the running hash would keep the node with the state of its copy from
+    // connecting.
     let pinned = |node: Node| node.with_env("ASPEN_CLUSTER_VERSION_MAX", "4");
     let mut odd = scrubbing_often(pinned(Node::new(1, dir.path(), &["--name", "berlin"])));
     odd.start_serving();

@@ -1,5 +1,6 @@
-//! Three members under load are upgraded one after the other, from the tested program to one that supports the next cluster
-//! version and a request that is new with it, and back. `scripts/test.sh processes` builds that program (`scripts/lib/tested-build.sh`).
+//! Three members under load are upgraded one after the other, from the tested program to one that supports
+//! the next cluster version and a request that is new with it, and back. `scripts/test.sh processes` builds
+//! that program (`scripts/lib/tested-build.sh`).
 
 use std::path::PathBuf;
 

@@ -26,7 +26,8 @@ use crate::support::http::{connect, exchange, request};
 use crate::support::node::Node;
 use crate::support::{eventually, wait_until};
 
-/// More connections than unauthenticated clients get, and than a node gets whose open files are limited to as many.
+/// More connections than unauthenticated clients get, and than a node gets whose open files are limited to as
+/// many.
 const FLOOD_COUNT: usize = 4_096;
 
 /// The memory of a node whose accounts the tests fill.
@@ -219,7 +220,8 @@ async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
     node.start_serving();
     // Of the key "a".
     let watch = grpc("/etcdserverpb.Watch/Watch", b"\x0a\x03\x0a\x01a");
-    // Most streams renew leases and stay silent. So many watches, each with a timer, would overload a debug build.
+    // Most streams renew leases and stay silent. So many watches, each with a timer, would overload a debug
+    // build.
     let silent = || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
     let renewal = || grpc("/etcdserverpb.Lease/LeaseKeepAlive", b"").map(|_| silent());
     let (mut client, mut renewals) = (http2(node.http()).await, http2(node.http()).await);

@@ -1,5 +1,5 @@
-//! The page of settings and the example file, from the node's table of settings. Defaults are what the node's own loader
-//! gives.
+//! The page of settings and the example file, from the node's table of settings. Defaults are what the node's
+//! own loader gives.
 
 use std::fs;
 

@@ -2,7 +2,8 @@
 
 use super::source::{self, File};
 
-/// The value of an expression. The name of its last constant gives the unit: `_BYTES`, `_MS`, `_S`, or else a count.
+/// The value of an expression. The name of its last constant gives the unit: `_BYTES`, `_MS`, `_S`, or else a
+/// count.
 pub fn show(expression: &str) -> String {
     let value = evaluate(expression, None);
     if expression.ends_with("_BYTES") {
@@ -16,8 +17,8 @@ pub fn show(expression: &str) -> String {
     }
 }
 
-/// Evaluates shifts, sums, differences and products without parentheses. A constant of `scope` hides those of other
-/// files.
+/// Evaluates shifts, sums, differences and products without parentheses. A constant of `scope` hides those of
+/// other files.
 fn evaluate(expression: &str, scope: Option<&File>) -> u64 {
     let split = |operator: &str| {
         expression.rsplit_once(operator).map(|(left, right)| (evaluate(left, scope), evaluate(right, scope)))

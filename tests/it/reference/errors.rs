@@ -1,5 +1,5 @@
-//! The page of error codes. Its template describes them; the codes and their HTTP statuses are read from the `match`
-//! arms that assign them to the variants of the error enums.
+//! The page of error codes. Its template describes them; the codes and their HTTP statuses are read from the
+//! `match` arms that assign them to the variants of the error enums.
 
 use std::collections::{BTreeMap, BTreeSet};
 

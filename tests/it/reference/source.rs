@@ -46,8 +46,8 @@ impl File {
     }
 }
 
-/// The file that defines a constant, and its expression. A name that several files define needs the beginning of a
-/// path: `model/auth:NAME_MAX_BYTES`.
+/// The file that defines a constant, and its expression. A name that several files define needs the beginning
+/// of a path: `model/auth:NAME_MAX_BYTES`.
 pub fn constant(reference: &str) -> (&'static File, &'static str) {
     let (prefix, name) = reference.split_once(':').unwrap_or(("", reference));
     let files = FILES.iter().filter(|file| file.path.starts_with(prefix));

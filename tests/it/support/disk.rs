@@ -1,5 +1,5 @@
-//! Disks of a size of our choice, and disks that hang. Both take root to mount. Without it the tests that need them say
-//! that they were skipped.
+//! Disks of a size of our choice, and disks that hang. Both take root to mount. Without it the tests that
+//! need them say that they were skipped.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -41,8 +41,8 @@ impl Disk {
         let piece = vec![7; 1 << 20];
         loop {
             let more = usize::try_from(self.free_bytes().saturating_sub(left)).expect("the disk is small");
-            // The node takes room meanwhile, so the last bytes may not be there any more. Stop after the last piece, so as
-            // not to take the spare room that the node then frees.
+            // The node takes room meanwhile, so the last bytes may not be there any more. Stop after the last
+            // piece, so as not to take the spare room that the node then frees.
             if file.write_all(&piece[..more.min(piece.len())]).is_err() || more <= piece.len() {
                 return;
             }
@@ -62,8 +62,8 @@ impl Disk {
     }
 }
 
-/// An ext4 file system in a file, which can be frozen: whoever writes to it, makes a file longer or opens one for
-/// writing then hangs, and cannot even be killed. Unmounted when dropped.
+/// An ext4 file system in a file, which can be frozen: whoever writes to it, makes a file longer or opens one
+/// for writing then hangs, and cannot even be killed. Unmounted when dropped.
 pub struct FreezableDisk {
     path: PathBuf,
 }
@@ -88,11 +88,11 @@ impl FreezableDisk {
         }
     }
 
-    /// Has all writes hang until the answer is dropped. Make it after the nodes, so that a test which fails thaws the
-    /// disk before it waits for their end.
+    /// Has all writes hang until the answer is dropped. Make it after the nodes, so that a test which fails
+    /// thaws the disk before it waits for their end.
     pub fn freeze(&self) -> Frozen {
-        // It waits for the end of its input, which comes with the end of this process at the latest.
-        // The trap also thaws the disk when nextest ends a hanging test, by a signal to its whole process group.
+        // It waits for the end of its input, which comes with the end of this process at the latest. The trap
+        // also thaws the disk when nextest ends a hanging test, by a signal to its whole process group.
         let script = r#"trap 'fsfreeze -u "$0"' EXIT; fsfreeze -f "$0" && echo frozen && read"#;
         let mut command = Command::new("bash");
         command.args(["-c", script]).arg(&self.path).stdin(Stdio::piped()).stdout(Stdio::piped());

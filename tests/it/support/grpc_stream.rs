@@ -47,7 +47,8 @@ impl GrpcStream {
         self.requests.unbounded_send([&[0][..], &length, &message.encode_to_vec()].concat().into()).unwrap();
     }
 
-    /// Waits until so many bytes have arrived. The error is the status with which the stream ended before that.
+    /// Waits until so many bytes have arrived. The error is the status with which the stream ended before
+    /// that.
     pub async fn receive(&mut self, length: usize) -> Result<(), String> {
         while self.received.len() < length {
             let frame =

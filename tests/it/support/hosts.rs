@@ -4,11 +4,11 @@
 //! machine itself: addresses may repeat from test to test, and tests run side by side. It takes root and
 //! `ip` of iproute2; without them the tests that need hosts say that they were skipped.
 //!
-//! What is cut is cut silently: packets go and never come, and no cable is seen to be pulled. What is far away
-//! is so by the time that packets take.
+//! What is cut is cut silently: packets go and never come, and no cable is seen to be pulled. What is far
+//! away is so by the time that packets take.
 //!
-//! The data of their nodes is in memory: what is measured here is the network, and a disk that others keep busy
-//! makes a sync, and with it each write and each start, take seconds.
+//! The data of their nodes is in memory: what is measured here is the network, and a disk that others keep
+//! busy makes a sync, and with it each write and each start, take seconds.
 
 mod door;
 mod namespace;
@@ -122,8 +122,8 @@ impl Hosts {
         opened.map_err(|error| skipped(test, &format!("needs {}: {error}", wire::DEVICE))).is_ok()
     }
 
-    /// Moves a host away from the others in the first network, for good: what it sends, and what it is sent, is
-    /// under way for as long as this.
+    /// Moves a host away from the others in the first network, for good: what it sends, and what it is sent,
+    /// is under way for as long as this.
     pub fn move_away(&mut self, host: usize, delay: Duration) {
         let outpost = format!("far{host}");
         self.add_bridge(&outpost);

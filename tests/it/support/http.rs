@@ -64,8 +64,8 @@ fn try_connect(addr: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Sends bytes, closes the own direction, and reads until the other side closes. A server may do that without an
-/// answer: to hyper, whoever has closed one direction has gone.
+/// Sends bytes, closes the own direction, and reads until the other side closes. A server may do that without
+/// an answer: to hyper, whoever has closed one direction has gone.
 pub fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(addr);
     stream.write_all(bytes).expect("the node takes the bytes");

@@ -1,7 +1,7 @@
 //! Nodes with a fixed memory size, for tests that measure memory.
 //!
-//! A node sizes its accounts by its memory, which is the machine's unless it has a limit. So a test that limits a node's
-//! growth starts the node with [`MEMORY_BYTES`], and derives its limit from [`SIZES`].
+//! A node sizes its accounts by its memory, which is the machine's unless it has a limit. So a test that
+//! limits a node's growth starts the node with [`MEMORY_BYTES`], and derives its limit from [`SIZES`].
 
 use aspen_store::memory::MemorySizes;
 
@@ -14,8 +14,8 @@ pub const MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 /// How a node divides [`MEMORY_BYTES`].
 pub const SIZES: MemorySizes = MemorySizes::within(MEMORY_BYTES);
 
-/// The most that a node may grow, in MiB, under a load that fills accounts of this size. The headroom is for the
-/// allocator's fragmentation.
+/// The most that a node may grow, in MiB, under a load that fills accounts of this size. The headroom is for
+/// the allocator's fragmentation.
 pub const fn growth_max_mib(accounts_bytes: usize) -> u64 {
     (accounts_bytes + SIZES.headroom_bytes) as u64 >> 20
 }

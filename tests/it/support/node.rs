@@ -42,8 +42,8 @@ pub struct Node {
     door: Option<Door>,
 }
 
-/// Where a process whose coverage is measured writes its counts, as it ends; for a process that is started without
-/// the variables of this one.
+/// Where a process whose coverage is measured writes its counts, as it ends; for a process that is started
+/// without the variables of this one.
 pub fn coverage_file() -> Option<(&'static str, OsString)> {
     const VARIABLE: &str = "LLVM_PROFILE_FILE";
     Some((VARIABLE, std::env::var_os(VARIABLE)?))

@@ -1,7 +1,7 @@
 //! Loopback ports that no other test gets, whether it runs in this process or in another.
 //!
-//! A process reserves a block of ports by listening on the first of them until it exits, and hands out each of the
-//! others once. A port therefore stays free before its node starts and while that node is down.
+//! A process reserves a block of ports by listening on the first of them until it exits, and hands out each
+//! of the others once. A port therefore stays free before its node starts and while that node is down.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;

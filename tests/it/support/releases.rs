@@ -1,4 +1,5 @@
-//! Finds the fixtures of a release. Tests name a release by its version, but its directory is named after its commit.
+//! Finds the fixtures of a release. Tests name a release by its version, but its directory is named after its
+//! commit.
 
 use std::path::{Path, PathBuf};
 

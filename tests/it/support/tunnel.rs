@@ -45,7 +45,8 @@ impl Node {
         (endpoint, connection.expect("the node answers"))
     }
 
-    /// Runs `aspen` against this node, which must succeed, and returns its output. Blanks separate the arguments.
+    /// Runs `aspen` against this node, which must succeed, and returns its output. Blanks separate the
+    /// arguments.
     pub fn aspen(&self, arguments: &str) -> String {
         let mut command = aspen(&self.dir.with_extension("home"));
         command.args(["--addr", &self.http().to_string()]).args(arguments.split(' '));

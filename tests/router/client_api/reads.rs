@@ -41,7 +41,8 @@ async fn a_write_on_the_leader_is_read_on_every_node(storage: Storage) {
     }
 }
 
-/// A list that no single page holds is whole, in the order that was asked for, and says how many keys there are.
+/// A list that no single page holds is whole, in the order that was asked for, and says how many keys there
+/// are.
 async fn a_long_list_is_whole_in_any_order(storage: Storage) {
     let (_router, [service, ..]) = three(storage).await;
     let value = Bytes::from(vec![b'v'; 400 * 1024]);

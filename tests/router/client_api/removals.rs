@@ -88,7 +88,8 @@ async fn a_node_that_removes_itself_knows_that_it_did(storage: Storage) {
     assert_eq!((changed.voters, changed.learners), (ids(&[1, 2]), ids(&[])));
 }
 
-/// The leader had recorded the healing of node 4 and taken its vote away. The node votes again if its data returns.
+/// The leader had recorded the healing of node 4 and taken its vote away. The node votes again if its data
+/// returns.
 async fn a_learner_whose_healing_was_interrupted_is_not_reported_as_demoted(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[4]).await;

@@ -114,7 +114,8 @@ pub async fn commit(raft: &RaftHandle, proposal: Proposal) -> LogId {
     written.log_id
 }
 
-/// Repeats a write or a membership change while the leader lacks its lease, as it does after a slow disk has blocked the test's thread.
+/// Repeats a write or a membership change while the leader lacks its lease, as it does after a slow disk has
+/// blocked the test's thread.
 pub(super) async fn with_lease<T, F>(raft: &RaftHandle, write: impl Fn() -> F) -> T
 where
     F: Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,

@@ -94,7 +94,8 @@ impl Cluster {
         self.0.site.warden.spawn(async move { watched.watch().await });
     }
 
-    /// Forms the cluster of the settings' size, with any machines that were added before, and begins to look at it.
+    /// Forms the cluster of the settings' size, with any machines that were added before, and begins to look
+    /// at it.
     ///
     /// # Errors
     /// If it does not come into being in time.

@@ -82,7 +82,8 @@ pub enum Event<'a> {
         to: NodeId,
         /// What it was.
         kind: &'static str,
-        /// Whether the target lets the sender in at this moment for another reason than an earlier membership.
+        /// Whether the target lets the sender in at this moment for another reason than an earlier
+        /// membership.
         is_declared: bool,
     },
     /// All running nodes were looked at.

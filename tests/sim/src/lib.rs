@@ -1,8 +1,8 @@
 //! Whole clusters of Aspen under a seed, with virtual time, network and disks.
 //!
-//! What runs is the real thing: construction of Raft, storage on redb, service, apply, membership. Only the network,
-//! the disk and the clock are simulated, and all chance comes from the seed. So a run that fails can be
-//! run again, and fails again.
+//! What runs is the real thing: construction of Raft, storage on redb, service, apply, membership. Only the
+//! network, the disk and the clock are simulated, and all chance comes from the seed. So a run that fails can
+//! be run again, and fails again.
 //!
 //! | module | holds |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! One simulated machine: a disk that outlives its processes, and the processes, one after the other.
 //!
-//! A machine is given its node ID, or is a [`Host`] that finds one by itself. When its process stops, it is started again, as
-//! systemd does it.
+//! A machine is given its node ID, or is a [`Host`] that finds one by itself. When its process stops, it is
+//! started again, as systemd does it.
 
 mod entry;
 mod host;

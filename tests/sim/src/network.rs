@@ -5,7 +5,8 @@
 //! holds streams back, which their senders give up after a while; what they had sent may still arrive.
 //! Each node lets in its members and those that were declared to it, and cuts a removed one off.
 //!
-//! A node dials the key that it knows for an ID. That leads to a machine, whose process may have another ID or another cluster.
+//! A node dials the key that it knows for an ID. That leads to a machine, whose process may have another ID
+//! or another cluster.
 //!
 //! # Invariants
 //! Every wait for an answer has a bound, as in the real transport.
@@ -253,7 +254,8 @@ impl Network {
         lock(&self.0.machines).iter().filter(|(_, (it, _))| it == key).map(|(address, _)| *address).collect()
     }
 
-    /// The running machine that a key leads to: the one that has last connected with it, or else the oldest of the nearest.
+    /// The running machine that a key leads to: the one that has last connected with it, or else the oldest
+    /// of the nearest.
     fn route(&self, from: Address, key: &PublicKey) -> Option<Address> {
         let last = self.station(from).and_then(|own| own.hellos().accepted.get(key).map(|(at, _)| *at));
         let mut machines = self.machines_with(key);

@@ -20,7 +20,8 @@ pub struct ObservedLog {
 }
 
 impl ObservedLog {
-    /// The log of a node. It calls `on_elected` when the node has stored its victory, before the first entry of its term.
+    /// The log of a node. It calls `on_elected` when the node has stored its victory, before the first entry
+    /// of its term.
     pub fn new(log: DiskLog, node: NodeId, world: World, on_elected: Box<dyn Fn() + Send + Sync>) -> Self {
         Self { log, node, world, on_elected }
     }

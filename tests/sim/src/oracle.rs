@@ -5,7 +5,8 @@
 //! - A value has one revision, and a revision one acknowledged write.
 //! - A key that one client counts on has as many versions as writes were acknowledged, and at most those
 //!   of unknown outcome more.
-//! - All watches report the same events for a revision, with the value that was acknowledged at that revision.
+//! - All watches report the same events for a revision, with the value that was acknowledged at that
+//!   revision.
 //! - Two keys that are always written together are always read equal.
 //! - The operations on each register are linearizable (see [`crate::history`]).
 
@@ -238,7 +239,8 @@ impl Oracle {
     }
 }
 
-/// A value: its number, and padding so that records differ in length. One in four is long enough to be compressed.
+/// A value: its number, and padding so that records differ in length. One in four is long enough to be
+/// compressed.
 pub fn bytes_of(value: u64) -> Bytes {
     let padding = usize::try_from(value % 97).expect("a small number fits");
     let length = 8 + padding + if padding % 4 == 3 { 512 } else { 0 };

@@ -1,7 +1,7 @@
 //! Which data directory stands for each node ID.
 //!
-//! Several may run under one ID: an empty one that has it from its settings, a copy, or a member of another cluster. The invariants,
-//! the clients and the faults see only one of them.
+//! Several may run under one ID: an empty one that has it from its settings, a copy, or a member of another
+//! cluster. The invariants, the clients and the faults see only one of them.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ struct Holder {
 }
 
 impl Register {
-    /// Lets a machine's directory stand for its ID, and returns whether it does. One that has had a log under the ID comes first,
-    /// and then one to which the cluster has assigned it.
+    /// Lets a machine's directory stand for its ID, and returns whether it does. One that has had a log under
+    /// the ID comes first, and then one to which the cluster has assigned it.
     pub fn claim(&mut self, directory: &Metadata, address: Address) -> bool {
         let (id, incarnation, is_assigned) =
             (directory.node_id(), directory.incarnation(), directory.id_was_assigned());

@@ -50,8 +50,8 @@ pub struct Report {
     pub last_events: Vec<String>,
 }
 
-/// A runtime of the real Tokio, within which its `select!` and its watches draw their order from the seed. Outside of one,
-/// they count the threads of the process.
+/// A runtime of the real Tokio, within which its `select!` and its watches draw their order from the seed.
+/// Outside of one, they count the threads of the process.
 fn seeded_tokio(seed: u64) -> real_tokio::runtime::Runtime {
     let seed = RngSeed::from_bytes(&seed.to_le_bytes());
     let runtime = real_tokio::runtime::Builder::new_current_thread().rng_seed(seed).build();
@@ -72,7 +72,8 @@ pub fn run(scenario: &'static Scenario, seed: u64, bug: Option<Bug>) -> Report {
             runtime.set_time_limit(RUN_TIMEOUT);
             let chance = seeded_tokio(seed);
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                // Tokio would make each channel wait at times, so that other tasks get their turn: it has none.
+                // Tokio would make each channel wait at times, so that other tasks get their turn: it has
+                // none.
                 chance.block_on(unconstrained(async {
                     runtime.block_on(play(scenario, world.clone(), outcome.clone()));
                 }));
@@ -141,8 +142,8 @@ thread_local! {
     static LAST_PANIC: RefCell<Option<Violation>> = const { RefCell::new(None) };
 }
 
-/// Describes a panic. Aspen panics only at a broken invariant, so a panic in its sources counts as an assertion. A
-/// panic in a library or in the simulation does not.
+/// Describes a panic. Aspen panics only at a broken invariant, so a panic in its sources counts as an
+/// assertion. A panic in a library or in the simulation does not.
 fn panic_at(location: Option<&Location<'_>>, message: &str) -> Violation {
     let repository =
         Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/sim");

@@ -46,7 +46,8 @@ pub struct Settings {
     /// Whether each node has a guard, which notices rollbacks and delays its first election.
     #[serde(default)]
     pub is_guarded: bool,
-    /// Whether nodes that are given their IDs exchange vouchers, as hosts do. A member that has missed several joins needs them.
+    /// Whether nodes that are given their IDs exchange vouchers, as hosts do. A member that has missed
+    /// several joins needs them.
     #[serde(default)]
     pub has_vouchers: bool,
 }

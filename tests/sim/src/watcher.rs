@@ -1,7 +1,7 @@
 //! A client that watches all keys, now at one node and now at another.
 //!
-//! It resumes as etcd's Go client does: after its last event, or after the last progress that a node reported, also if
-//! that lies before the event.
+//! It resumes as etcd's Go client does: after its last event, or after the last progress that a node
+//! reported, also if that lies before the event.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -92,7 +92,8 @@ impl World {
         lock(&self.0.trace)
     }
 
-    /// The same world for a process that does not stand for its node ID. The invariants see none of its events.
+    /// The same world for a process that does not stand for its node ID. The invariants see none of its
+    /// events.
     #[must_use]
     pub fn unobserved(&self) -> Self {
         Self(self.0.clone(), Sight::Unobserved)

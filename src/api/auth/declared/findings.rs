@@ -1,4 +1,5 @@
-//! Builds the warnings and notes that `aspen doctor` shows about the users and roles declared in this node's settings.
+//! Builds the warnings and notes that `aspen doctor` shows about the users and roles declared in this node's
+//! settings.
 
 use aspen_access::declared::Declared;
 use aspen_model::{Finding, NodeId, Severity};
@@ -8,11 +9,13 @@ use super::members::Others;
 use super::plan::{Objection, Plan};
 use super::salt::digest;
 
-/// Maximum number of user or role names that one `aspen doctor` message lists. Further names are summarized as "and N more".
+/// Maximum number of user or role names that one `aspen doctor` message lists. Further names are summarized
+/// as "and N more".
 const NAMES_MAX_COUNT: usize = 5;
 
-/// Returns a digest and a display label for each declared user and role, and for `auth_enabled` if it is on. Members compare the
-/// digests to detect differing settings, so the digests must stay stable. No digest depends on a password.
+/// Returns a digest and a display label for each declared user and role, and for `auth_enabled` if it is on.
+/// Members compare the digests to detect differing settings, so the digests must stay stable. No digest
+/// depends on a password.
 pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     let entry = |content: Value, label: String| (digest(content.to_string().as_bytes()), label);
     let users = declared.users.iter().map(|(name, user)| {

@@ -29,8 +29,8 @@ enum Item<'a> {
 }
 
 impl Item<'_> {
-    /// Returns the digest by which a member's report shows that it declares this item. It must stay stable. Releases up
-    /// to 0.1.6 report only `Auth` and `User`.
+    /// Returns the digest by which a member's report shows that it declares this item. It must stay stable.
+    /// Releases up to 0.1.6 report only `Auth` and `User`.
     fn digest(&self) -> u32 {
         let content = match self {
             Self::Auth => json!(["auth"]),
@@ -101,14 +101,14 @@ fn removed_by(change: &Change) -> Vec<Item<'_>> {
     }
 }
 
-/// Refuses `change` if it removes something that a running member declares. A change holds only the hash of a new
-/// password, so [`ensure_password_lasts`] checks that.
+/// Refuses `change` if it removes something that a running member declares. A change holds only the hash of a
+/// new password, so [`ensure_password_lasts`] checks that.
 pub(crate) async fn ensure_change_lasts(api: &ApiState, change: &Change) -> Result<(), Status> {
     ensure_undeclared(api, &removed_by(change)).await
 }
 
-/// Refuses a new password for a user whose password a running member declares. The password in this node's own settings
-/// is accepted, because no member replaces a password that another one declares.
+/// Refuses a new password for a user whose password a running member declares. The password in this node's
+/// own settings is accepted, because no member replaces a password that another one declares.
 pub(crate) async fn ensure_password_lasts(api: &ApiState, user: &str, password: &str) -> Result<(), Status> {
     let declared = api.access.declared();
     let own = declared.users.get(user).and_then(|user| user.password.as_ref());

@@ -1,7 +1,7 @@
 //! Stores the other members' latest reports about the users that their settings declare.
 //!
-//! This node must not replace a password that another member declares, even while that member is down. So the reports are kept
-//! in a file, where they survive a restart of this node.
+//! This node must not replace a password that another member declares, even while that member is down. So the
+//! reports are kept in a file, where they survive a restart of this node.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,8 @@ const FILE_NAME: &str = "declared-users.json";
 pub(super) struct Other {
     /// Whether the member answered the last poll.
     pub(super) answers: bool,
-    /// The member's last report, or `None` if it declares no users or roles. A member that has never answered gets an empty report.
+    /// The member's last report, or `None` if it declares no users or roles. A member that has never answered
+    /// gets an empty report.
     pub(super) report: Option<UsersReport>,
 }
 
@@ -43,8 +44,8 @@ impl Members {
         &self.others
     }
 
-    /// Updates the stored reports of the other members from `views`, the result of polling all members. If anything has changed,
-    /// saves the reports to disk and returns true.
+    /// Updates the stored reports of the other members from `views`, the result of polling all members. If
+    /// anything has changed, saves the reports to disk and returns true.
     pub(super) async fn note(&mut self, own: NodeId, views: Vec<NodeView>) -> bool {
         let other = |view: NodeView| {
             let answer = view.report.map(|report| report.vitals?.declaration?.users);
@@ -54,8 +55,8 @@ impl Members {
         self.replace(others).await
     }
 
-    /// Drops all reports. Called when this node declares no users or roles: it then stops polling the other members, so their
-    /// reports would become outdated.
+    /// Drops all reports. Called when this node declares no users or roles: it then stops polling the other
+    /// members, so their reports would become outdated.
     pub(super) async fn forget(&mut self) {
         self.replace(Others::new()).await;
     }
@@ -78,7 +79,8 @@ fn updated(before: Option<&Other>, answer: Option<Option<UsersReport>>) -> Other
     let last = before.map(|before| before.report.clone());
     let report = match answer {
         None => last.unwrap_or_else(|| Some(UsersReport::default())),
-        // The member has just started, and has not read the cluster's users yet. Keep its earlier report until it has.
+        // The member has just started, and has not read the cluster's users yet. Keep its earlier report
+        // until it has.
         Some(Some(UsersReport { auth_revision: None, .. })) => {
             Some(UsersReport { auth_revision: None, ..last.flatten().unwrap_or_default() })
         }

@@ -1,5 +1,5 @@
-//! Caches the slow computations on this node's declared passwords: new hashes, and whether each password matches its stored
-//! hash. A password is verified only once against each stored hash.
+//! Caches the slow computations on this node's declared passwords: new hashes, and whether each password
+//! matches its stored hash. A password is verified only once against each stored hash.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use tonic::Status;
 use super::salt::Salt;
 use crate::auth::password;
 
-/// Maximum number of passwords that one reconciliation round hashes, and also the maximum that it verifies. Hashing that many in
-/// sequence takes about a second.
+/// Maximum number of passwords that one reconciliation round hashes, and also the maximum that it verifies.
+/// Hashing that many in sequence takes about a second.
 const ROUND_HASHES_MAX_COUNT: usize = 16;
 
 #[derive(Default)]
@@ -43,8 +43,8 @@ impl Known {
 }
 
 impl Passwords {
-    /// Records the current declared passwords and stored hashes. If either has changed for a user, the cached results that
-    /// depend on it are dropped.
+    /// Records the current declared passwords and stored hashes. If either has changed for a user, the cached
+    /// results that depend on it are dropped.
     pub(super) fn observe(&mut self, declared: &Declared, users: &BTreeMap<String, User>) {
         self.round += 1;
         let mut before = std::mem::take(&mut self.by_user);
@@ -63,16 +63,16 @@ impl Passwords {
         }
     }
 
-    /// Returns an ID for each stored password hash whose verification result equals `matches`. `Some(true)` selects hashes that
-    /// match their declared password, `Some(false)` those that do not, and `None` those not verified yet. The ID is a digest of
-    /// the hash's salt, as used in members' reports.
+    /// Returns an ID for each stored password hash whose verification result equals `matches`. `Some(true)`
+    /// selects hashes that match their declared password, `Some(false)` those that do not, and `None` those
+    /// not verified yet. The ID is a digest of the hash's salt, as used in members' reports.
     pub(super) fn stamps(&self, matches: Option<bool>) -> BTreeSet<u32> {
         let with_result = self.by_user.values().filter(|known| known.matches == matches);
         with_result.filter_map(Known::stored_salt).map(Salt::stamp).collect()
     }
 
-    /// Hashes the declared passwords of up to `ROUND_HASHES_MAX_COUNT` of `users`, and caches each result in `new_hash`. The
-    /// users are chosen at random, so that the members share the work.
+    /// Hashes the declared passwords of up to `ROUND_HASHES_MAX_COUNT` of `users`, and caches each result in
+    /// `new_hash`. The users are chosen at random, so that the members share the work.
     pub(super) async fn hash_some(
         &mut self,
         mut users: Vec<String>,
@@ -89,8 +89,9 @@ impl Passwords {
         Ok(())
     }
 
-    /// Checks up to `ROUND_HASHES_MAX_COUNT` unverified declared passwords against their stored hashes, and caches the results.
-    /// The most recently changed go first, so that they do not wait behind the backlog that a node has after it starts.
+    /// Checks up to `ROUND_HASHES_MAX_COUNT` unverified declared passwords against their stored hashes, and
+    /// caches the results. The most recently changed go first, so that they do not wait behind the backlog
+    /// that a node has after it starts.
     pub(super) async fn verify_some(&mut self, version: ClusterVersion) -> Result<(), Status> {
         let mut due: Vec<_> = self.by_user.values_mut().filter(|known| known.matches.is_none()).collect();
         due.sort_by_key(|known| Reverse(known.changed_in));

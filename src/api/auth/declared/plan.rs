@@ -1,10 +1,11 @@
-//! Plans the changes that make the cluster's users and roles match this node's settings. The plan is a pure function of the
-//! settings, the stored users and roles, and the other members' reports.
+//! Plans the changes that make the cluster's users and roles match this node's settings. The plan is a pure
+//! function of the settings, the stored users and roles, and the other members' reports.
 //!
 //! # Invariants
-//! - Users, roles and permissions are only added. If members declare different ones, the cluster ends up with their union.
-//! - A stored password is not replaced while another member is known to declare it. Nor is it replaced until this node knows
-//!   that the member who set it has stopped declaring it.
+//! - Users, roles and permissions are only added. If members declare different ones, the cluster ends up with
+//!   their union.
+//! - A stored password is not replaced while another member is known to declare it. Nor is it replaced until
+//!   this node knows that the member who set it has stopped declaring it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +43,8 @@ pub(super) struct Plan {
     pub(super) enables_auth: bool,
     /// The users whose declared passwords must be hashed before they can be stored.
     pub(super) to_hash: Vec<String>,
-    /// The users whose stored passwords cannot be replaced yet, because another member may still declare those passwords. They
-    /// are grouped by that member's ID and by its `Objection`.
+    /// The users whose stored passwords cannot be replaced yet, because another member may still declare
+    /// those passwords. They are grouped by that member's ID and by its `Objection`.
     pub(super) waiting: BTreeMap<(NodeId, Objection), Vec<String>>,
     /// Roles that the settings give to a user, but that neither the settings declare nor the cluster stores.
     pub(super) missing_roles: BTreeSet<String>,
@@ -60,7 +61,8 @@ pub(super) enum Objection {
     Verifying,
 }
 
-/// Plans the next changes. [`Passwords::observe`] must have been called with `declared` and the users of `stored`.
+/// Plans the next changes. [`Passwords::observe`] must have been called with `declared` and the users of
+/// `stored`.
 pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, others: &Others) -> Plan {
     let mut plan = Plan::default();
     for (name, role) in &declared.roles {
@@ -97,8 +99,9 @@ pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, 
         }
     }
     let lacks_root = declared.skipped.contains_key(ROOT) && !stored.users.contains_key(ROOT);
-    // The node reports itself ready once authentication is on, so turn it on only when the declared users will exist. Users
-    // without a usable password file do not delay this, unless `root` is one of them and does not exist yet.
+    // The node reports itself ready once authentication is on, so turn it on only when the declared users
+    // will exist. Users without a usable password file do not delay this, unless `root` is one of them and
+    // does not exist yet.
     plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty() && !lacks_root;
     plan
 }
@@ -120,8 +123,8 @@ impl Plan {
                 (false, _) => Type::Write,
             };
             let granted = existing.and_then(|role| role.key_permission.iter().find(|it| it.range() == range));
-            // A new grant replaces the role's existing grant for the same range, so it must include the access that the role
-            // already has.
+            // A new grant replaces the role's existing grant for the same range, so it must include the
+            // access that the role already has.
             let access = match granted.map(Permission::perm_type) {
                 None => wanted,
                 Some(granted) if granted == wanted || granted == Type::Readwrite => continue,
@@ -136,9 +139,9 @@ impl Plan {
         }
     }
 
-    /// Returns the new hash to store for the user `name`, if the stored password is known to differ from the declared one. If
-    /// another member may still declare the stored password, adds the user to `waiting` and returns `None`. If the hash is not
-    /// computed yet, adds the user to `to_hash` and returns `None`.
+    /// Returns the new hash to store for the user `name`, if the stored password is known to differ from the
+    /// declared one. If another member may still declare the stored password, adds the user to `waiting` and
+    /// returns `None`. If the hash is not computed yet, adds the user to `to_hash` and returns `None`.
     fn hash_to_store(&mut self, name: &str, known: &Known, revision: u64, others: &Others) -> Option<String> {
         if known.matches != Some(false) {
             return None;

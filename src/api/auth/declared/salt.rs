@@ -1,9 +1,9 @@
-//! The salt of a password hash. Members use the salt to tell which hash they mean, and which member made it. They can share it
-//! safely, because it does not depend on the password.
+//! The salt of a password hash. Members use the salt to tell which hash they mean, and which member made it.
+//! They can share it safely, because it does not depend on the password.
 //!
-//! For a password that the settings declare, the salt is 12 random bytes and a 4-byte tag. The tag is the start of a BLAKE3 hash
-//! over the random bytes and the ID of the node that made the salt. Members of different versions read the salt, so this layout
-//! and the salt's digest (`stamp`) must stay stable.
+//! For a password that the settings declare, the salt is 12 random bytes and a 4-byte tag. The tag is the
+//! start of a BLAKE3 hash over the random bytes and the ID of the node that made the salt. Members of
+//! different versions read the salt, so this layout and the salt's digest (`stamp`) must stay stable.
 
 use aspen_model::NodeId;
 
@@ -19,7 +19,8 @@ impl Salt {
         Self(rand::random()).marked(author)
     }
 
-    /// Extracts the salt from a password hash. Returns `None` if the hash is invalid, or empty as for a user without a password.
+    /// Extracts the salt from a password hash. Returns `None` if the hash is invalid, or empty as for a user
+    /// without a password.
     pub(super) fn of(hash: &[u8]) -> Option<Self> {
         password::salt_of(hash).map(Self)
     }
@@ -28,7 +29,8 @@ impl Salt {
         self == self.marked(node_id)
     }
 
-    /// Returns a digest of this salt. Members use it in their reports to identify the password hash that has this salt.
+    /// Returns a digest of this salt. Members use it in their reports to identify the password hash that has
+    /// this salt.
     pub(super) fn stamp(self) -> u32 {
         digest(&self.0)
     }

@@ -1,7 +1,8 @@
-//! Converts JSON to protobuf while parsing it, because a tree of JSON values would take a hundred times the memory of its text.
+//! Converts JSON to protobuf while parsing it, because a tree of JSON values would take a hundred times the
+//! memory of its text.
 //!
-//! The parser accepts every value that etcd 3.4 accepts, and ignores unknown fields. It refuses an unknown enum value, because
-//! using the enum's default instead could reverse a comparison or narrow a permission.
+//! The parser accepts every value that etcd 3.4 accepts, and ignores unknown fields. It refuses an unknown
+//! enum value, because using the enum's default instead could reverse a comparison or narrow a permission.
 
 use std::cell::Cell;
 use std::fmt;
@@ -22,8 +23,8 @@ use tonic::Status;
 use crate::admission::elements::{describe, ensure_within_ceiling};
 use crate::refusal::{Refusal, shortened};
 
-/// A lenient base64 decoder for text whose padding has been removed. It accepts the standard and the URL-safe alphabet, and
-/// ignores line breaks, which the program `base64` writes.
+/// A lenient base64 decoder for text whose padding has been removed. It accepts the standard and the URL-safe
+/// alphabet, and ignores line breaks, which the program `base64` writes.
 static BASE64: LazyLock<Encoding> = LazyLock::new(|| {
     let mut lenient = BASE64_NOPAD.specification();
     lenient.check_trailing_bits = false;
@@ -33,7 +34,8 @@ static BASE64: LazyLock<Encoding> = LazyLock::new(|| {
     lenient.encoding().expect("no character has two meanings")
 });
 
-/// The protobuf messages that were converted from one JSON body. They share one buffer, in which each is prefixed by its length.
+/// The protobuf messages that were converted from one JSON body. They share one buffer, in which each is
+/// prefixed by its length.
 pub(crate) struct Transcoded(Bytes);
 
 impl Iterator for Transcoded {
@@ -48,8 +50,8 @@ impl Iterator for Transcoded {
     }
 }
 
-/// Converts JSON to protobuf messages of the type `name`. The body of a stream may have several messages in a row. A blank body
-/// or `null` yields one empty message.
+/// Converts JSON to protobuf messages of the type `name`. The body of a stream may have several messages in a
+/// row. A blank body or `null` yields one empty message.
 pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
     let json =
         text::to_utf8(json).map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
@@ -122,8 +124,8 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 }
 
-/// A serde visitor that encodes one field's JSON value as protobuf. The value may be a list, a single value, or null, which
-/// encodes nothing.
+/// A serde visitor that encodes one field's JSON value as protobuf. The value may be a list, a single value,
+/// or null, which encodes nothing.
 struct Field<'a>(Element<'a>);
 
 impl<'de> DeserializeSeed<'de> for Field<'_> {
@@ -159,8 +161,8 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Encodes a single JSON value as a protobuf field, including the field's tag. Protobuf maps, and numeric types other than
-/// `int64` and `uint64`, are not supported, because no request has them.
+/// Encodes a single JSON value as a protobuf field, including the field's tag. Protobuf maps, and numeric
+/// types other than `int64` and `uint64`, are not supported, because no request has them.
 struct Element<'a> {
     field: &'a FieldDescriptor,
     elements: &'a Cell<usize>,
@@ -178,7 +180,8 @@ impl Element<'_> {
         encode_varint(bits, self.to);
     }
 
-    /// Writes `number` as this field's varint. Fails if the field's type cannot hold the number, or if it is an unknown enum value.
+    /// Writes `number` as this field's varint. Fails if the field's type cannot hold the number, or if it is
+    /// an unknown enum value.
     fn write_number<E: Error>(self, number: i128) -> Result<(), E> {
         let bits = match self.field.kind() {
             Kind::Int64 => i64::try_from(number).ok().map(i64::cast_unsigned),
@@ -211,8 +214,8 @@ impl<'de> DeserializeSeed<'de> for Element<'_> {
     }
 }
 
-/// Encodes fields of bytes, enum and integer types, which each have several JSON forms. Bytes are base64 or a list of numbers.
-/// An enum value is a name or a number. An integer is a number or a string.
+/// Encodes fields of bytes, enum and integer types, which each have several JSON forms. Bytes are base64 or a
+/// list of numbers. An enum value is a name or a number. An integer is a number or a string.
 impl<'de> Visitor<'de> for Element<'_> {
     type Value = ();
 

@@ -1,5 +1,5 @@
-//! Converts protobuf to JSON. A long message is converted one nested message at a time, because a JSON value tree of the whole
-//! message would take hundreds of times its length in memory.
+//! Converts protobuf to JSON. A long message is converted one nested message at a time, because a JSON value
+//! tree of the whole message would take hundreds of times its length in memory.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,20 @@ use serde_json::Value;
 
 use crate::admission::elements::{content_length, describe};
 
-/// Longest protobuf message that is converted to JSON in one step. Longer ones are converted one nested message at a time.
+/// Longest protobuf message that is converted to JSON in one step. Longer ones are converted one nested
+/// message at a time.
 const WHOLE_MAX_BYTES: usize = 1_024;
 
 const VALID: &str = "it was encoded by the same description";
 
-/// Converts a protobuf message of the type `name` to a JSON value tree. Use it only for messages with few elements, because the
-/// tree takes much memory.
+/// Converts a protobuf message of the type `name` to a JSON value tree. Use it only for messages with few
+/// elements, because the tree takes much memory.
 pub(crate) fn encode(name: &str, message: &[u8]) -> Value {
     tree(describe(name), message)
 }
 
-/// Converts a protobuf message of the type `name` to JSON text. Unlike `encode`, it is suitable for messages of any size.
+/// Converts a protobuf message of the type `name` to JSON text. Unlike `encode`, it is suitable for messages
+/// of any size.
 pub(crate) fn to_text(name: &str, bytes: &[u8]) -> Vec<u8> {
     serde_json::to_vec(&Encoded { descriptor: describe(name), bytes }).expect("a message is JSON")
 }

@@ -1,5 +1,5 @@
-//! Turns a watch's events into responses. The events go into a single response, or are split into fragments if the client asked
-//! for that.
+//! Turns a watch's events into responses. The events go into a single response, or are split into fragments
+//! if the client asked for that.
 
 use aspen_model::Event;
 use aspen_model::messages::etcdserverpb::WatchResponse;
@@ -12,12 +12,12 @@ use crate::etcd::long_watch_response::{LongResponse, Size};
 use crate::etcd::outgoing::Outgoing;
 use crate::refusal::Refusal;
 
-/// A watch response whose events take at most this many bytes is encoded into one buffer. A longer one is encoded chunk by chunk
-/// to save memory, because each watcher needs its own copy of the encoded bytes.
+/// A watch response whose events take at most this many bytes is encoded into one buffer. A longer one is
+/// encoded chunk by chunk to save memory, because each watcher needs its own copy of the encoded bytes.
 const WHOLE_MAX_BYTES: usize = 64 * 1024;
 
-/// Maximum size of the events in one fragment, unless a single event is larger. It equals etcd's default request size limit, so
-/// clients can receive it.
+/// Maximum size of the events in one fragment, unless a single event is larger. It equals etcd's default
+/// request size limit, so clients can receive it.
 const FRAGMENT_MAX_BYTES: usize = 1536 * 1024;
 
 impl From<WatchResponse> for Outgoing {
@@ -31,8 +31,8 @@ impl From<WatchResponse> for Outgoing {
     }
 }
 
-/// Splits events into several responses, each a copy of `head` with some of the events. All but the last have `fragment` set.
-/// The last one keeps the value of `head.fragment`.
+/// Splits events into several responses, each a copy of `head` with some of the events. All but the last have
+/// `fragment` set. The last one keeps the value of `head.fragment`.
 pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchResponse> {
     let mut fragments = Vec::new();
     let mut batch = Vec::new();
@@ -54,8 +54,9 @@ pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchRe
     fragments
 }
 
-/// Builds a single response with all events of a large revision, for a watch that does not accept fragments. The events are read
-/// twice, once to measure and once to send, because a gRPC message begins with its length.
+/// Builds a single response with all events of a large revision, for a watch that does not accept fragments.
+/// The events are read twice, once to measure and once to send, because a gRPC message begins with its
+/// length.
 pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<LongResponse, ChunkError> {
     let mut measured = chunks.clone();
     let mut size = Size::default();
@@ -66,8 +67,8 @@ pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<
         match chunks.next().await {
             Ok(events) => Ok(events.map(|events| (events, chunks))),
             Err(ChunkError::State(error)) => Err(Refusal::from(error)),
-            // The revision was compacted after its response had begun, so end the stream. The client resumes the watch, and then
-            // learns of the compaction.
+            // The revision was compacted after its response had begun, so end the stream. The client resumes
+            // the watch, and then learns of the compaction.
             Err(compacted) => Err(Status::unavailable(compacted.to_string()).into()),
         }
     });

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use crate::rope::{ByteFormat, Layout, Rope};
 
-/// Builds a server-sent event that has an ID but no data. A client that reconnects resumes after this revision.
+/// Builds a server-sent event that has an ID but no data. A client that reconnects resumes after this
+/// revision.
 pub(super) fn progress(revision: Revision) -> Bytes {
     format!("id: {revision}\n\n").into()
 }
@@ -16,8 +17,8 @@ pub(super) fn error(form: &ErrorForm) -> Bytes {
     format!("event: error\ndata: {}\n\n", serde_json::to_string(form).expect("an error is JSON")).into()
 }
 
-/// Returns the layout of the server-sent event that carries one revision's changes. The event's data is the JSON of
-/// [`aspen_model::json::ChangesForm`].
+/// Returns the layout of the server-sent event that carries one revision's changes. The event's data is the
+/// JSON of [`aspen_model::json::ChangesForm`].
 pub(super) fn changes(revision: Revision, encoding: Encoding) -> Layout {
     Layout {
         opening: format!("id: {revision}\ndata: {{\"revision\":{revision},\"changes\":[").into(),

@@ -1,7 +1,8 @@
 //! Tracks the certificates that are about to expire, for `aspen doctor` and the metrics.
 //!
 //! # Invariants
-//! However many clients connect, only a limited number of client names are remembered, and only a limited number become metric labels.
+//! However many clients connect, only a limited number of client names are remembered, and only a limited
+//! number become metric labels.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,25 +11,28 @@ use x509_parser::time::ASN1Time;
 
 use super::summary::Summary;
 
-/// No certificate is reported earlier than this before it expires. The alerts on certificates have the same limit.
+/// No certificate is reported earlier than this before it expires. The alerts on certificates have the same
+/// limit.
 const NOTICE_MAX_S: i64 = 14 * 24 * 60 * 60;
 
-/// A short-lived certificate is reported in the last twelfth of its lifetime, when an automatic renewal is overdue.
-/// ACME clients renew with a third left, and Kubernetes on NixOS with a tenth.
+/// A short-lived certificate is reported in the last twelfth of its lifetime, when an automatic renewal is
+/// overdue. ACME clients renew with a third left, and Kubernetes on NixOS with a tenth.
 const NOTICE_DIVISOR: i64 = 12;
 
-/// Interval at which a connected client's certificate is verified again. Each check costs a signature verification.
+/// Interval at which a connected client's certificate is verified again. Each check costs a signature
+/// verification.
 pub(super) const CLIENT_CHECK_INTERVAL_MS: u64 = 30_000;
 
-/// A client counts as disconnected once its certificate has not been checked for this long. A connected client is checked more
-/// often than that.
+/// A client counts as disconnected once its certificate has not been checked for this long. A connected
+/// client is checked more often than that.
 const CLIENT_GONE_AFTER_MS: u64 = 2 * CLIENT_CHECK_INTERVAL_MS;
 
-/// Maximum number of clients whose expiring certificates are remembered. Further clients are reported only after some of these
-/// renew their certificates or disconnect.
+/// Maximum number of clients whose expiring certificates are remembered. Further clients are reported only
+/// after some of these renew their certificates or disconnect.
 const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
 
-/// The most client names that get their own series in the expiry metric at one time, so that a scrape stays small.
+/// The most client names that get their own series in the expiry metric at one time, so that a scrape stays
+/// small.
 const CLIENT_SERIES_MAX_COUNT: usize = 100;
 
 /// What the node uses a certificate for.
@@ -74,16 +78,18 @@ impl Expiry {
 /// The clients whose certificates expire soon, by name.
 #[derive(Default)]
 pub(super) struct ExpiringClients {
-    /// For each client name, the earliest expiry among its certificates, and when that certificate was last seen on a connection.
+    /// For each client name, the earliest expiry among its certificates, and when that certificate was last
+    /// seen on a connection.
     seen: BTreeMap<String, (Expiry, Instant)>,
-    /// The expiry in Unix seconds that the metric shows for each client name. Clients beyond `CLIENT_SERIES_MAX_COUNT` share the
-    /// entry with the empty name.
+    /// The expiry in Unix seconds that the metric shows for each client name. Clients beyond
+    /// `CLIENT_SERIES_MAX_COUNT` share the entry with the empty name.
     series: BTreeMap<String, i64>,
 }
 
 impl ExpiringClients {
-    /// Records the certificate of a client that is connected now, if it expires soon. If several certificates have the same
-    /// name, the earliest expiry is kept, so a renewed certificate does not hide an older one that is still in use.
+    /// Records the certificate of a client that is connected now, if it expires soon. If several certificates
+    /// have the same name, the earliest expiry is kept, so a renewed certificate does not hide an older one
+    /// that is still in use.
     pub fn note(&mut self, name: &str, certificate: &Summary, now: Instant) {
         let expiry = Expiry::of(certificate, CertificateRole::Client(name.to_owned()));
         let is_kept = match self.seen.get(name) {
@@ -100,8 +106,8 @@ impl ExpiringClients {
         self.seen.values().map(|(expiry, _)| expiry.clone()).collect()
     }
 
-    /// Forgets disconnected clients, and returns the values for the expiry metric by client name. Each value is the earliest
-    /// expiry in Unix seconds, or 0 if no client is left under that name.
+    /// Forgets disconnected clients, and returns the values for the expiry metric by client name. Each value
+    /// is the earliest expiry in Unix seconds, or 0 if no client is left under that name.
     pub fn sample(&mut self, now: Instant) -> &BTreeMap<String, i64> {
         let gone_after = Duration::from_millis(CLIENT_GONE_AFTER_MS);
         self.seen.retain(|_, (_, seen_at)| now.saturating_duration_since(*seen_at) < gone_after);

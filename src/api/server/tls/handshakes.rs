@@ -1,11 +1,11 @@
 //! Runs TLS handshakes on blocking threads, a few at a time.
 //!
-//! A handshake takes milliseconds of CPU time. On the runtime, a thousand of them would delay Raft's heartbeats and the
-//! renewals of leases for seconds.
+//! A handshake takes milliseconds of CPU time. On the runtime, a thousand of them would delay Raft's
+//! heartbeats and the renewals of leases for seconds.
 //!
 //! # Invariants
-//! - A handshake that has begun goes before the queue of new ones. Otherwise a crowd's handshakes would all advance
-//!   together, and could all time out after their work was done.
+//! - A handshake that has begun goes before the queue of new ones. Otherwise a crowd's handshakes would all
+//!   advance together, and could all time out after their work was done.
 //! - A handshake that waits for its client delays no other.
 //! - The time in the queue does not count against the client's timeout.
 
@@ -18,10 +18,12 @@ use futures::future::join;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The most new handshakes that compete for a thread with those that have begun. It is enough to keep the threads busy.
+/// The most new handshakes that compete for a thread with those that have begun. It is enough to keep the
+/// threads busy.
 const STARTING_MAX_COUNT: usize = 2;
 
-/// How long a handshake may wait to begin. gRPC clients give up after 20 s, so a later handshake would be wasted.
+/// How long a handshake may wait to begin. gRPC clients give up after 20 s, so a later handshake would be
+/// wasted.
 const HANDSHAKE_QUEUE_TIMEOUT_MS: u64 = 15_000;
 
 /// The queue of handshakes. The connection limit bounds its length.

@@ -1,7 +1,7 @@
 //! The certificate that a member issues for itself with `auto_tls`.
 //!
-//! Each handshake checks whether the certificate still fits the clock, the member's names and the secret. So no client
-//! is shown an outdated one, and an idle node does no work.
+//! Each handshake checks whether the certificate still fits the clock, the member's names and the secret. So
+//! no client is shown an outdated one, and an idle node does no work.
 //!
 //! # Invariants
 //! The certificate's key is random, and never leaves the process.
@@ -18,12 +18,14 @@ use rustls::sign::CertifiedKey;
 
 const DAY_S: u64 = 24 * 60 * 60;
 
-/// A certificate is valid for this long before and after it is issued, so that clients accept a member whose clock is
-/// wrong. A short validity would protect nothing, because the process that has the key has the secret too.
+/// A certificate is valid for this long before and after it is issued, so that clients accept a member whose
+/// clock is wrong. A short validity would protect nothing, because the process that has the key has the
+/// secret too.
 const VALIDITY_MARGIN_S: u64 = 365 * DAY_S;
 const _: () = assert!(2 * VALIDITY_MARGIN_S < 825 * DAY_S, "Apple's systems refuse a longer validity");
 
-/// A certificate is replaced once the clock has moved this far in either direction, which leaves most of the margin.
+/// A certificate is replaced once the clock has moved this far in either direction, which leaves most of the
+/// margin.
 const RENEW_AFTER_S: u64 = 30 * DAY_S;
 
 /// What a member's certificate is issued from.
@@ -52,8 +54,8 @@ struct Current {
 }
 
 impl IssuedCertificate {
-    /// Issues the first certificate. `update` is called now and in each handshake, to put the current names and secret
-    /// into the previous request. It must not block.
+    /// Issues the first certificate. `update` is called now and in each handshake, to put the current names
+    /// and secret into the previous request. It must not block.
     pub fn new(
         secrets: ClusterSecrets,
         update: impl Fn(&mut CertificateRequest) + Send + Sync + 'static,

@@ -1,5 +1,6 @@
-//! Checks the node's own certificate as a client would, for `aspen doctor`. The node cannot know which CAs its clients
-//! trust, so it does not check the issuer. A certificate that cannot be parsed passes, because clients may accept it.
+//! Checks the node's own certificate as a client would, for `aspen doctor`. The node cannot know which CAs
+//! its clients trust, so it does not check the issuer. A certificate that cannot be parsed passes, because
+//! clients may accept it.
 
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -24,8 +25,8 @@ impl Tls {
         name.is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
     }
 
-    /// Returns why clients refuse the node's certificate under any name, as the predicate of a sentence. An expired
-    /// certificate is left to [`Self::expiring`].
+    /// Returns why clients refuse the node's certificate under any name, as the predicate of a sentence. An
+    /// expired certificate is left to [`Self::expiring`].
     pub fn defect(&self) -> Option<String> {
         let own = self.certificate_from_file()?;
         let (_, certificate) = parse_x509_certificate(&own).ok()?;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::error::KvError;
 
-/// A key: 1 to [`limits::KEY_MAX_BYTES`] arbitrary bytes, ordered bytewise. A key that was read may be longer.
+/// A key: 1 to [`limits::KEY_MAX_BYTES`] arbitrary bytes, ordered bytewise. A key that was read may be
+/// longer.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key(Bytes);
 

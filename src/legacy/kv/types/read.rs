@@ -147,8 +147,8 @@ impl ReadRequest {
         self.range.validate()
     }
 
-    /// The request as etcd's message. Revision 0 would mean the newest one there, so revision 1 is read instead, and
-    /// [`ReadRequest::reply`] drops what it finds.
+    /// The request as etcd's message. Revision 0 would mean the newest one there, so revision 1 is read
+    /// instead, and [`ReadRequest::reply`] drops what it finds.
     pub(crate) fn message(&self) -> Result<RangeRequest, FormError> {
         Ok(RangeRequest {
             revision: self.revision.map_or(0, |revision| signed(revision.0).max(1)),

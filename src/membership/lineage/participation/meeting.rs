@@ -1,5 +1,5 @@
-//! Handles the `Introduction` that another node sends about its process and its log. First checks whether that message shows
-//! this node to be rolled back, and then decides whether to accept the other node.
+//! Handles the `Introduction` that another node sends about its process and its log. First checks whether
+//! that message shows this node to be rolled back, and then decides whether to accept the other node.
 
 use std::time::{Duration, Instant};
 
@@ -16,15 +16,16 @@ use crate::lineage::comparison::are_of_two_logs;
 use crate::lineage::evidence::Weight;
 use crate::lineage::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
 
-/// The input for deciding whether to connect to another node: what that node says about itself, and what this node knows about it.
+/// The input for deciding whether to connect to another node: what that node says about itself, and what this
+/// node knows about it.
 #[derive(Clone, Debug)]
 pub struct Meeting<'a> {
     /// The other node's key, which belongs to a member or to a declared peer.
     pub key: PublicKey,
     /// What the other node says about its identity, its process and its log.
     pub other: &'a Introduction,
-    /// A time before the other node built its message `other`. Anything that this node has learned after this time may be newer
-    /// than that message.
+    /// A time before the other node built its message `other`. Anything that this node has learned after this
+    /// time may be newer than that message.
     pub began: Instant,
     /// The node ID that this node knows for `key`, or `None` if it does not admit the key.
     pub admitted: Option<NodeId>,
@@ -36,13 +37,16 @@ pub struct Meeting<'a> {
     pub version: ClusterVersion,
     /// The last committed entry that the other node has acknowledged to this node, if this node leads.
     pub acknowledged: Option<LogId>,
-    /// Whether this node's history has the other node's last committed entry. It is absent if that could not be found out in time.
+    /// Whether this node's history has the other node's last committed entry. It is absent if that could not
+    /// be found out in time.
     pub relation: Option<Relation>,
-    /// Whether `relation` is absent because the disk was slow or the log was truncated meanwhile, and not because the disk failed.
+    /// Whether `relation` is absent because the disk was slow or the log was truncated meanwhile, and not
+    /// because the disk failed.
     pub is_read_unfinished: bool,
     /// Whether an earlier connection with the other node's key is still open.
     pub is_connected: bool,
-    /// Whether this is the second check of the other node's message, after the first one returned [`Verdict::Wait`].
+    /// Whether this is the second check of the other node's message, after the first one returned
+    /// [`Verdict::Wait`].
     pub has_waited: bool,
 }
 
@@ -56,9 +60,9 @@ impl Meeting<'_> {
         self.relation.is_some_and(|relation| relation != Relation::Contains)
     }
 
-    /// Whether the two nodes are known to have committed conflicting entries. The node that has committed more finds out by
-    /// looking up the other's last committed entry in its own log, and reports the result. The node that has committed less can
-    /// otherwise only compare the log IDs.
+    /// Whether the two nodes are known to have committed conflicting entries. The node that has committed
+    /// more finds out by looking up the other's last committed entry in its own log, and reports the result.
+    /// The node that has committed less can otherwise only compare the log IDs.
     fn differs(&self, own: &Own) -> bool {
         let theirs = self.testimony().and_then(|it| it.committed).map(|position| position.log_id);
         let can_tell =
@@ -67,9 +71,9 @@ impl Meeting<'_> {
         is_reported || self.is_ahead_or_apart() && theirs.zip(own.committed).is_some_and(can_tell)
     }
 
-    /// Whether the two nodes' logs have yet to be compared. True if the other node opened this exchange, and this node has not
-    /// found that node's last committed entry in its own history. The other node can compare the logs only after it has received
-    /// this node's answer.
+    /// Whether the two nodes' logs have yet to be compared. True if the other node opened this exchange, and
+    /// this node has not found that node's last committed entry in its own history. The other node can
+    /// compare the logs only after it has received this node's answer.
     fn is_uncompared(&self) -> bool {
         self.relation != Some(Relation::Contains)
             && self.testimony().is_some_and(|it| it.committed.is_some() && it.response.is_none())
@@ -81,8 +85,8 @@ impl Meeting<'_> {
 pub enum Verdict {
     /// The two nodes connect.
     Accept,
-    /// An earlier process of the other node may still be running. The caller must wait for this time, and then check the new
-    /// process again.
+    /// An earlier process of the other node may still be running. The caller must wait for this time, and
+    /// then check the new process again.
     Wait(Duration),
     /// The two nodes do not connect.
     Refuse(Refusal),
@@ -98,7 +102,8 @@ pub enum Refusal {
         /// The other node's cluster.
         theirs: ClusterId,
     },
-    /// This node knows the other node's key under a different node ID, which is the value, or does not admit the key at all.
+    /// This node knows the other node's key under a different node ID, which is the value, or does not admit
+    /// the key at all.
     OtherId(Option<NodeId>),
     /// The other node's build does not support the cluster's version.
     TooOld,
@@ -110,7 +115,8 @@ pub enum Refusal {
     Diverged(NodeId),
     /// The two nodes have committed conflicting log entries.
     Differs,
-    /// The other node may run on a copied data directory, because an earlier process with its ID still answers.
+    /// The other node may run on a copied data directory, because an earlier process with its ID still
+    /// answers.
     Copy,
     /// This node cannot decide yet, so the two nodes must try to connect again.
     Again,
@@ -151,7 +157,8 @@ impl Participation {
         disconnect.into_iter().chain([Action::Answer(verdict, response)]).collect()
     }
 
-    /// Remembers the other node's introduction, and returns whether the two nodes are known to have committed different entries.
+    /// Remembers the other node's introduction, and returns whether the two nodes are known to have committed
+    /// different entries.
     fn note(&mut self, own: &Own, meeting: &Meeting<'_>) -> bool {
         let Meeting { key, other, .. } = *meeting;
         let before =
@@ -173,10 +180,12 @@ impl Participation {
         differed_at.is_some()
     }
 
-    /// Adopts the rollback proofs in the other node's report, `testimony`. Also acts on the report's `Response`, which says what
-    /// that node has found out about this one. Both are ignored if the two nodes' histories may conflict.
+    /// Adopts the rollback proofs in the other node's report, `testimony`. Also acts on the report's
+    /// `Response`, which says what that node has found out about this one. Both are ignored if the two nodes'
+    /// histories may conflict.
     ///
-    /// If this node is a sole voter, this also checks whether the other node's log proves that this node was rolled back.
+    /// If this node is a sole voter, this also checks whether the other node's log proves that this node was
+    /// rolled back.
     fn listen(&mut self, own: &Own, meeting: &Meeting<'_>, testimony: &Testimony, differs: bool) {
         let other = meeting.other.node_id;
         if testimony.stage == Stage::Diverged {
@@ -185,8 +194,9 @@ impl Participation {
         if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
             self.bar_itself(own, other);
         }
-        // The other node's rollback proofs are ignored if this node's log may have continued without that node's entries.
-        // Excluding a rolled-back node is meant to save the entries that it has lost, and by then it is too late.
+        // The other node's rollback proofs are ignored if this node's log may have continued without that
+        // node's entries. Excluding a rolled-back node is meant to save the entries that it has lost, and by
+        // then it is too late.
         let is_overruled = differs
             || meeting.relation.is_none() && testimony.committed.is_some()
             || meeting.relation == Some(Relation::Twin)
@@ -218,8 +228,8 @@ impl Participation {
         }
     }
 
-    /// Decides whether to accept the other node's process. Records an accepted process, unless this node is proven to be rolled
-    /// back itself.
+    /// Decides whether to accept the other node's process. Records an accepted process, unless this node is
+    /// proven to be rolled back itself.
     fn judge(&mut self, own: &Own, meeting: &Meeting<'_>, differs: bool) -> Verdict {
         let Meeting { key, other, began, .. } = *meeting;
         let (node_id, process) = (other.node_id, other.process);
@@ -228,8 +238,8 @@ impl Participation {
         #[cfg(madsim)]
         let differs = differs && !planted::has(Bug::OutgrownNodeBarred);
         let refusal = match () {
-            // A diverged node accuses no other node of a rollback, because the positions that it remembers may be from an
-            // abandoned history.
+            // A diverged node accuses no other node of a rollback, because the positions that it remembers
+            // may be from an abandoned history.
             () if self.stage == Stage::Diverged => Some(Refusal::Diverged(own.node_id())),
             () if meeting.admitted != Some(node_id) => Some(Refusal::OtherId(meeting.admitted)),
             () if process.supports < meeting.version => Some(Refusal::TooOld),
@@ -253,10 +263,11 @@ impl Participation {
             (Weight::Behind(known), _)
                 if evidence.outgrown_by == Some(process.boot) || has_outgrown(own, meeting, &known) =>
             {
-                // The other node was rolled back, but is exempt from exclusion. If the logs are not compared yet, it may be a
-                // copy whose original still runs, so its remembered log position is kept. The exception is a node that has a
-                // different entry under one of this node's log IDs. Its position is forgotten at once. Otherwise this node would
-                // send that position to it, and it would exclude itself as rolled back.
+                // The other node was rolled back, but is exempt from exclusion. If the logs are not compared
+                // yet, it may be a copy whose original still runs, so its remembered log position is kept.
+                // The exception is a node that has a different entry under one of this node's log IDs. Its
+                // position is forgotten at once. Otherwise this node would send that position to it, and it
+                // would exclude itself as rolled back.
                 if meeting.is_uncompared() && meeting.relation != Some(Relation::Twin) {
                     evidence.outgrown_by = Some(process.boot);
                 } else {
@@ -298,11 +309,11 @@ impl Participation {
 /// Whether the other node, although rolled back, is exempt from exclusion. It is exempt in two cases:
 ///
 /// - It has a different entry under one of this node's log IDs.
-/// - It runs a new process whose log is ahead of both this node's log and the position in `known`. Its vote must not be older
-///   than the one in `known`.
+/// - It runs a new process whose log is ahead of both this node's log and the position in `known`. Its vote
+///   must not be older than the one in `known`.
 ///
-/// In both cases, either the other node has this node's entries too, or a majority has gone on without them. Excluding the other
-/// node would save no write, and could stop that majority.
+/// In both cases, either the other node has this node's entries too, or a majority has gone on without them.
+/// Excluding the other node would save no write, and could stop that majority.
 fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::OutgrownNodeBarred) {
@@ -313,11 +324,11 @@ fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     meeting.relation == Some(Relation::Twin) || boot != known.boot && is_further
 }
 
-/// Whether the other node is serving clients, and this node has failed to compare their logs. If so, the other node is not
-/// excluded as rolled back until a later attempt has compared the logs.
+/// Whether the other node is serving clients, and this node has failed to compare their logs. If so, the
+/// other node is not excluded as rolled back until a later attempt has compared the logs.
 ///
-/// A node that is not serving is excluded at once. The comparison may have failed because this node's disk is failing, so this
-/// node may exit before another attempt.
+/// A node that is not serving is excluded at once. The comparison may have failed because this node's disk is
+/// failing, so this node may exit before another attempt.
 fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     let serves = |it: &Testimony| it.prospect == Prospect::Serves;
     #[cfg(madsim)]
@@ -325,8 +336,9 @@ fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     meeting.relation.is_none() && meeting.testimony().is_some_and(|it| it.committed.is_some() && serves(it))
 }
 
-/// Whether the other node's log proves that this node, a sole voter, was rolled back. It does if it has committed entries beyond
-/// the end of this node's log, because nothing can be committed without the sole voter.
+/// Whether the other node's log proves that this node, a sole voter, was rolled back. It does if it has
+/// committed entries beyond the end of this node's log, because nothing can be committed without the sole
+/// voter.
 fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::SoleVoterIgnoresMembers) {
@@ -334,12 +346,13 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     }
     let is_later =
         |theirs: LogId| own.membership.log_id().is_none_or(|own| theirs > own || theirs.index > own.index);
-    // The other node's history must be the newer of the two. A node with an earlier membership and a shorter log may itself be
-    // left over from an abandoned history.
+    // The other node's history must be the newer of the two. A node with an earlier membership and a shorter
+    // log may itself be left over from an abandoned history.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    // `meeting.relation` can miss the rollback: without a hash, it assumes that a purged entry matches. So it also counts as
-    // proof if the other node has committed a membership at a higher index than this node's last membership.
+    // `meeting.relation` can miss the rollback: without a hash, it assumes that a purged entry matches. So it
+    // also counts as proof if the other node has committed a membership at a higher index than this node's
+    // last membership.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
     own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)

@@ -1,4 +1,5 @@
-//! The decisions of node 1, one of three voters. Node N has the key N, and its first process drew the number N.
+//! The decisions of node 1, one of three voters. Node N has the key N, and its first process drew the number
+//! N.
 
 use std::path::Path;
 
@@ -547,7 +548,8 @@ fn an_excluded_node_advises_to_stop_copies_before_any_destructive_step() {
     }
 }
 
-/// Node 2 as it runs in a restore drill: it has started once more than its original, and has voted in a higher term.
+/// Node 2 as it runs in a restore drill: it has started once more than its original, and has voted in a
+/// higher term.
 fn copy_in_a_drill() -> Introduction {
     let mut copy = introduction(2, 11).restarted(20).with(|it| it.response = Some(Response::default()));
     copy.process.reached.vote = Some(Vote::new_committed(3, NodeId(2)));

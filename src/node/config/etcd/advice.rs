@@ -1,7 +1,8 @@
-//! Error messages with advice for an operator who passes an unsupported etcd flag or etcd's YAML configuration file.
+//! Error messages with advice for an operator who passes an unsupported etcd flag or etcd's YAML
+//! configuration file.
 //!
-//! Unsupported flags are refused, never ignored. Most of them configure the cluster or its security, so ignoring one would let
-//! the operator believe that it had taken effect.
+//! Unsupported flags are refused, never ignored. Most of them configure the cluster or its security, so
+//! ignoring one would let the operator believe that it had taken effect.
 
 use std::ffi::OsString;
 
@@ -9,8 +10,8 @@ use clap::CommandFactory;
 
 use crate::config::flags::Flags;
 
-/// Groups of etcd's flags, written without their dashes, each with the advice to print. A trailing `*` matches any suffix. The
-/// first group that matches is used.
+/// Groups of etcd's flags, written without their dashes, each with the advice to print. A trailing `*`
+/// matches any suffix. The first group that matches is used.
 const ADVICE: &[(&[&str], &str)] = &[
     (&["config-file"], "write the settings as TOML and pass --config, or pass them as flags (docs/etcd.md)"),
     (&["listen-peer-urls"], "use --iroh-addr IP:PORT, which is a UDP port"),
@@ -97,7 +98,8 @@ const ADVICE: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// The section names in etcd's YAML configuration file that have no flag of the same name. They help to recognize such a file.
+/// The section names in etcd's YAML configuration file that have no flag of the same name. They help to
+/// recognize such a file.
 const YAML_TABLES: [&str; 2] = ["client-transport-security", "peer-transport-security"];
 
 fn advice(flag: &str) -> Option<&'static str> {
@@ -111,8 +113,8 @@ pub(super) fn is_accepted(flag: &str) -> bool {
     Flags::command().get_arguments().any(|argument| argument.get_long() == Some(flag))
 }
 
-/// Returns an error message with advice for each unsupported etcd flag in `arguments`, and for each supported flag that has only
-/// one dash. The messages never include a flag's value.
+/// Returns an error message with advice for each unsupported etcd flag in `arguments`, and for each supported
+/// flag that has only one dash. The messages never include a flag's value.
 pub fn refusals(arguments: impl IntoIterator<Item = OsString>) -> Vec<String> {
     let refusal = |argument: OsString| {
         let argument = argument.into_string().ok()?;

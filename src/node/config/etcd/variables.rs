@@ -1,5 +1,6 @@
-//! Warns about etcd's environment variables (`ETCD_*`), which Aspen never applies. A node may share its environment with a real
-//! etcd, and applying the variables could make it take over that etcd's data directory and ports.
+//! Warns about etcd's environment variables (`ETCD_*`), which Aspen never applies. A node may share its
+//! environment with a real etcd, and applying the variables could make it take over that etcd's data
+//! directory and ports.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -23,7 +24,8 @@ impl EtcdVariables {
             let name = name.to_string_lossy();
             if name == "ETCD_INITIAL_CLUSTER" {
                 let value = value.to_string_lossy();
-                // Count distinct names, because a member with several URLs appears in the list once for each URL.
+                // Count distinct names, because a member with several URLs appears in the list once for each
+                // URL.
                 let members = value.split(',').filter_map(|entry| entry.split('=').next()).map(str::trim);
                 found.member_count =
                     members.filter(|member| !member.is_empty()).collect::<BTreeSet<_>>().len();
@@ -35,8 +37,8 @@ impl EtcdVariables {
         found
     }
 
-    /// Returns a warning that these variables are ignored, or `None` if none is set. It names each variable, and the equivalent
-    /// flag if there is one. It omits the values, which may be secrets.
+    /// Returns a warning that these variables are ignored, or `None` if none is set. It names each variable,
+    /// and the equivalent flag if there is one. It omits the values, which may be secrets.
     pub fn warning(&self) -> Option<String> {
         let each = self.names.iter().map(|name| {
             let flag = name[PREFIX.len()..].to_lowercase().replace('_', "-");

@@ -1,12 +1,15 @@
 //! Keeps the node addresses in the Raft membership up to date while this node leads.
 //!
-//! Running nodes exchange their addresses directly. The addresses in the membership are needed only outside that exchange: by a
-//! joining node, a node that has lost its list of peers, a client that looks for the leader, or an operator.
+//! Running nodes exchange their addresses directly. The addresses in the membership are needed only outside
+//! that exchange: by a joining node, a node that has lost its list of peers, a client that looks for the
+//! leader, or an operator.
 //!
 //! # Invariants
 //!
-//! - Only addresses that an authenticated node has reported for itself are recorded. An update never changes a member's key.
-//! - After a successful update, this node waits at least `ADDRESSES_NOTE_INTERVAL_MS` before it makes another.
+//! - Only addresses that an authenticated node has reported for itself are recorded. An update never changes
+//!   a member's key.
+//! - After a successful update, this node waits at least `ADDRESSES_NOTE_INTERVAL_MS` before it makes
+//!   another.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,11 +24,12 @@ use super::changes::Changes;
 /// Pause between two checks whether the membership has the current addresses of its nodes.
 const ADDRESSES_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// How long the leader waits after writing new addresses to the membership, before it checks again. This keeps a node whose
-/// addresses change constantly from filling the log.
+/// How long the leader waits after writing new addresses to the membership, before it checks again. This
+/// keeps a node whose addresses change constantly from filling the log.
 const ADDRESSES_NOTE_INTERVAL_MS: u64 = 10_000;
 
-/// Writes the members' changed addresses to the Raft membership whenever this node leads. Runs until this future is dropped.
+/// Writes the members' changed addresses to the Raft membership whenever this node leads. Runs until this
+/// future is dropped.
 pub(super) async fn keep_up_to_date(changes: &Changes) {
     let mut ticks = aspen_raft::ticks::every(Duration::from_millis(ADDRESSES_CHECK_INTERVAL_MS));
     loop {

@@ -1,6 +1,6 @@
-//! Queues applications, which are machines' requests for new node IDs. They wait here for the next round of the reconciler (the
-//! leader's loop that changes the membership). The queue has no limit of its own, because applications arrive through the
-//! control actor, which limits their number.
+//! Queues applications, which are machines' requests for new node IDs. They wait here for the next round of
+//! the reconciler (the leader's loop that changes the membership). The queue has no limit of its own, because
+//! applications arrive through the control actor, which limits their number.
 
 use std::sync::{Mutex, MutexGuard};
 

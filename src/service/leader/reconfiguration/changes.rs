@@ -18,8 +18,8 @@ pub(crate) struct Changes {
     pub(crate) replica: Arc<Replica>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) operations: Operations,
-    /// Allows only one membership change at a time. A change takes this lock before it records which members are to leave, and
-    /// holds the lock until the change ends.
+    /// Allows only one membership change at a time. A change takes this lock before it records which members
+    /// are to leave, and holds the lock until the change ends.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
@@ -43,11 +43,12 @@ impl Changes {
         }
     }
 
-    /// Checks that `peer` answers with the expected identity, and then runs `add`, which adds it to the membership.
+    /// Checks that `peer` answers with the expected identity, and then runs `add`, which adds it to the
+    /// membership.
     ///
-    /// The check also allows `peer` to connect to this node. If `peer` was unknown before and is not added, that permission is
-    /// withdrawn here. Otherwise `peer` could keep connecting even after its ticket was revoked: only a removal from the
-    /// membership ends the permission, and `peer` never became a member.
+    /// The check also allows `peer` to connect to this node. If `peer` was unknown before and is not added,
+    /// that permission is withdrawn here. Otherwise `peer` could keep connecting even after its ticket was
+    /// revoked: only a removal from the membership ends the permission, and `peer` never became a member.
     pub(crate) async fn introduce_and_add(
         &self,
         peer: &Peer,
@@ -68,8 +69,8 @@ impl Changes {
         added
     }
 
-    /// Whether the membership contains this node ID with this public key. This can be true even after adding the node returned
-    /// an error, because the node may have been added and then failed to catch up in time.
+    /// Whether the membership contains this node ID with this public key. This can be true even after adding
+    /// the node returned an error, because the node may have been added and then failed to catch up in time.
     fn has_member(&self, Peer { node_id, info }: &Peer) -> bool {
         observe::with_metrics(&self.replica.raft, |metrics| {
             let known = metrics.membership_config.get_node(node_id);

@@ -1,11 +1,13 @@
-//! Records that a member is to leave before its removal or replacement begins, so that any later leader can complete the change.
+//! Records that a member is to leave before its removal or replacement begins, so that any later leader can
+//! complete the change.
 //!
 //! Such a departure record names the leaving member and, for a replacement, its successor.
 //!
 //! # Invariants
-//! - A record takes effect only once the leaving member is no longer a voter, or its successor has become a member.
-//! - An unrelated request must not make a record take effect. So a request that demotes the leaving member or adds the successor
-//!   for another reason deletes the record first.
+//! - A record takes effect only once the leaving member is no longer a voter, or its successor has become a
+//!   member.
+//! - An unrelated request must not make a record take effect. So a request that demotes the leaving member or
+//!   adds the successor for another reason deletes the record first.
 //! - A request that is refused leaves the records as they were.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +26,8 @@ use crate::unreadable;
 
 type Departures = BTreeMap<NodeId, Option<NodeId>>;
 
-/// Adds `new` as a learner. If `replaces` is set, it first records that `new` is to replace that member, so that any later
-/// leader can complete the replacement.
+/// Adds `new` as a learner. If `replaces` is set, it first records that `new` is to replace that member, so
+/// that any later leader can complete the replacement.
 pub(super) async fn add(
     admissions: &Admissions,
     new: Peer,
@@ -36,8 +38,9 @@ pub(super) async fn add(
         let membership =
             observe::with_metrics(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
         let is_learner = membership.membership().non_write_voter_ids().any(|id| id == new.node_id);
-        // Record the replacement only if `new` is not a member yet, or is already a learner with the same key. If `new` is
-        // already a voter, it needs no catching up. If its ID belongs to a member with another key, the request is refused.
+        // Record the replacement only if `new` is not a member yet, or is already a learner with the same
+        // key. If `new` is already a voter, it needs no catching up. If its ID belongs to a member with
+        // another key, the request is refused.
         let is_successor =
             |known: &NodeInfo| replaces.is_some() && is_learner && known.public_key == new.info.public_key;
         if membership.get_node(&new.node_id).is_none_or(is_successor) {
@@ -65,8 +68,8 @@ pub(super) async fn change(
     run_recorded(admissions, edit, Operation::Change(change.clone()), bound).await
 }
 
-/// Edits `departures`, the records of which members are to leave, to match `change`. Any leader can then complete the change if
-/// it is interrupted. `voters` are the current voters.
+/// Edits `departures`, the records of which members are to leave, to match `change`. Any leader can then
+/// complete the change if it is interrupted. `voters` are the current voters.
 fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &MembershipChange) {
     let after = change.voters_after(voters);
     let is_promoted = |new: &NodeId| after.contains(new) && !voters.contains(new);
@@ -79,7 +82,8 @@ fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &Memb
     }
 }
 
-/// The voters that `change` demotes to learners without removing them. Only an operator requests such a demotion.
+/// The voters that `change` demotes to learners without removing them. Only an operator requests such a
+/// demotion.
 fn demoted(voters: &BTreeSet<NodeId>, change: &MembershipChange) -> BTreeSet<NodeId> {
     &(voters - &change.voters_after(voters)) - &change.remove
 }
@@ -116,8 +120,8 @@ async fn run_recorded(
     attempt
 }
 
-/// Applies `edit` to the records of which members are to leave, writes the differences to the Raft log, and returns the previous
-/// records. It does nothing below cluster version 4.
+/// Applies `edit` to the records of which members are to leave, writes the differences to the Raft log, and
+/// returns the previous records. It does nothing below cluster version 4.
 async fn record(
     admissions: &Admissions,
     edit: impl FnOnce(&mut Departures),

@@ -1,5 +1,5 @@
-//! Admits nodes to the cluster, on the leader. This module issues, redeems and revokes join tickets. It also records each
-//! member's data directory ID, start count and supported cluster version.
+//! Admits nodes to the cluster, on the leader. This module issues, redeems and revokes join tickets. It also
+//! records each member's data directory ID, start count and supported cluster version.
 //!
 //! # Invariants
 //!
@@ -27,20 +27,22 @@ use crate::retry::Attempt;
 pub(super) const JUST_ELECTED: &str =
     "the leader was just elected, and has not applied the earlier entries yet";
 
-/// Proposes the log entries that issue, redeem and revoke join tickets, and that record members and their machines.
+/// Proposes the log entries that issue, redeem and revoke join tickets, and that record members and their
+/// machines.
 pub(crate) struct Admissions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) changes: Arc<Changes>,
-    /// The leader's in-memory records of machines, by public key. They are used only below cluster version 4, where the
-    /// replicated state cannot store these records.
+    /// The leader's in-memory records of machines, by public key. They are used only below cluster version 4,
+    /// where the replicated state cannot store these records.
     pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
-    /// Serializes raises of the cluster version. It is held from the decision to raise the version until the log entry that does
-    /// so is applied.
+    /// Serializes raises of the cluster version. It is held from the decision to raise the version until the
+    /// log entry that does so is applied.
     pub(super) version_lock: tokio::sync::Mutex<()>,
 }
 
 impl Admissions {
-    /// Issues a join ticket that admits `uses` nodes and expires after `ttl_ms`. `hash` is the hash of the ticket's secret.
+    /// Issues a join ticket that admits `uses` nodes and expires after `ttl_ms`. `hash` is the hash of the
+    /// ticket's secret.
     pub(crate) async fn issue_ticket(
         &self,
         hash: SecretHash,
@@ -72,21 +74,23 @@ impl Admissions {
         self.propose(Admission::redeem(hash, joiner)).await
     }
 
-    /// Whether this leader has applied an entry of its own term, and therefore everything that was committed before its election.
+    /// Whether this leader has applied an entry of its own term, and therefore everything that was committed
+    /// before its election.
     pub(super) fn has_applied_an_own_entry(&self) -> bool {
         observe::with_metrics(&self.replica.raft, |metrics| {
             metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
         })
     }
 
-    /// Writes to the Raft log what each member reported when it connected: its data directory's random ID (incarnation), its
-    /// start count and its supported cluster version. Facts that the replicated state already has are skipped.
+    /// Writes to the Raft log what each member reported when it connected: its data directory's random ID
+    /// (incarnation), its start count and its supported cluster version. Facts that the replicated state
+    /// already has are skipped.
     pub(crate) async fn note_members(&self) {
         let Ok(known) = self.replica.reader.admitted() else { return };
         let is_unrecorded = |node_id: NodeId, key: &PublicKey, process: &Process| {
             let known = known.iter().find(|(id, known)| (*id, &known.public_key) == (node_id, key));
-            // Every start of a member is recorded, even if its build is unchanged, so that the member's reports from before that
-            // start can be recognized as outdated.
+            // Every start of a member is recorded, even if its build is unchanged, so that the member's
+            // reports from before that start can be recognized as outdated.
             known.is_none_or(|(_, known)| {
                 known.incarnation == process.incarnation && known.starts < process.starts
             })
@@ -113,13 +117,14 @@ impl Admissions {
         }
     }
 
-    /// Proposes an `Admission` operation, and waits until it is applied. The returned node ID is meaningful only if the
-    /// operation admits a node.
+    /// Proposes an `Admission` operation, and waits until it is applied. The returned node ID is meaningful
+    /// only if the operation admits a node.
     pub(crate) async fn propose(&self, admission: Admission) -> Attempt<NodeId> {
         let request =
             Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };
-        // A new leader may see an outdated cluster version until it has applied an entry of its own term. Until then, if the
-        // version seems too low for this request, have the request retried instead of refusing it.
+        // A new leader may see an outdated cluster version until it has applied an entry of its own term.
+        // Until then, if the version seems too low for this request, have the request retried instead of
+        // refusing it.
         let is_current = self.has_applied_an_own_entry();
         let supported = self.replica.ensure_version(request.needs());
         if supported.is_err() && !is_current {

@@ -1,10 +1,11 @@
 //! The leader's records of the cluster's machines, each identified by its public key.
 //!
-//! From cluster version 4 on, the records are in the replicated state. Below version 4, the leader keeps them in memory. The
-//! replicated state then records only which machines the leader has removed automatically (`AutomaticRemoval`).
+//! From cluster version 4 on, the records are in the replicated state. Below version 4, the leader keeps them
+//! in memory. The replicated state then records only which machines the leader has removed automatically
+//! (`AutomaticRemoval`).
 //!
-//! A machine that the leader has removed automatically is called released, and may join again with the same public key. After
-//! any other removal, that key is refused.
+//! A machine that the leader has removed automatically is called released, and may join again with the same
+//! public key. After any other removal, that key is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
@@ -38,9 +39,9 @@ impl Admissions {
         self.log(Machine::record(machines)).await
     }
 
-    /// Stores the records of `machines` before the reconciler (the leader's loop that changes the membership) acts on them. The
-    /// records tell every member which of these machines are being removed automatically. Such machines may rejoin with their
-    /// keys.
+    /// Stores the records of `machines` before the reconciler (the leader's loop that changes the membership)
+    /// acts on them. The records tell every member which of these machines are being removed automatically.
+    /// Such machines may rejoin with their keys.
     pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
         let reader = &self.replica.reader;
         let has_rows = self.replica.cluster_version()? >= ClusterVersion::FOURTH;
@@ -49,8 +50,8 @@ impl Admissions {
             if earlier.len() >= RELEASES_MAX_COUNT {
                 self.log(earlier[0].revoke()).await?;
             }
-            // Give the new removal record a later timestamp than all earlier records of this node ID, even if a previous
-            // leader's clock was ahead.
+            // Give the new removal record a later timestamp than all earlier records of this node ID, even if
+            // a previous leader's clock was ahead.
             let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
             let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
             self.log(AutomaticRemoval::new(key, machine, at_ms).record()).await?;
@@ -58,11 +59,11 @@ impl Admissions {
         self.record_machines(machines).await
     }
 
-    /// Withdraws any permission for `members` to rejoin the cluster, which the leader grants when it removes a member
-    /// automatically. This has two effects:
+    /// Withdraws any permission for `members` to rejoin the cluster, which the leader grants when it removes
+    /// a member automatically. This has two effects:
     ///
-    /// - When an operator removes a member, its public key is locked out, even if the leader had already begun to remove that
-    ///   member automatically.
+    /// - When an operator removes a member, its public key is locked out, even if the leader had already
+    ///   begun to remove that member automatically.
     /// - When an operator demotes a voter, the leader does not automatically undo the demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership =

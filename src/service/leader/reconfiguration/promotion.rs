@@ -1,7 +1,8 @@
-//! Checks that learners are ready before an operator promotes them. Their status reports must show that they have applied the
-//! committed entries and have enough disk space.
+//! Checks that learners are ready before an operator promotes them. Their status reports must show that they
+//! have applied the committed entries and have enough disk space.
 //!
-//! The membership change itself separately checks the learners' logs. For a learner that sends no report, that is the only check.
+//! The membership change itself separately checks the learners' logs. For a learner that sends no report,
+//! that is the only check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,20 +16,20 @@ use super::join::Admissions;
 use super::version::poll_members;
 use crate::replica::Replica;
 
-/// Pause between two polls of a learner that has not caught up yet. A learner that keeps up with the log is ready after one
-/// pause at most.
+/// Pause between two polls of a learner that has not caught up yet. A learner that keeps up with the log is
+/// ready after one pause at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the applied index and the disk status of member `id`, taken from `reports`. If its report has no disk status, this
-/// falls back to the last unhealthy-disk status that the member sent to the leader.
+/// Returns the applied index and the disk status of member `id`, taken from `reports`. If its report has no
+/// disk status, this falls back to the last unhealthy-disk status that the member sent to the leader.
 pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
     let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
     let disk = polled.disk.or_else(|| replica.disk_reports.unhealthy(std::time::Instant::now()).remove(&id));
     Condition { disk, ..polled }
 }
 
-/// Waits until each learner that `change` promotes has applied all entries that are committed now. Fails if one lacks disk space
-/// or does not catch up in time. A forced change skips these checks.
+/// Waits until each learner that `change` promotes has applied all entries that are committed now. Fails if
+/// one lacks disk space or does not catch up in time. A forced change skips these checks.
 pub(super) async fn ensure_caught_up(
     admissions: &Admissions,
     change: &MembershipChange,

@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! After an upgrade, raising the version ends the downgrade window, in which members can still return to their old build. So the
-//! leader first polls all members again, and the log entry that raises the version also carries an audit record. A new cluster
-//! gets its version without that poll or record.
+//! After an upgrade, raising the version ends the downgrade window, in which members can still return to
+//! their old build. So the leader first polls all members again, and the log entry that raises the version
+//! also carries an audit record. A new cluster gets its version without that poll or record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,13 +24,13 @@ use crate::audit_line;
 use crate::replica::Replica;
 use crate::upgrade::Upgrade;
 
-/// How long `finalize` waits for all members to send their status reports. This is enough even for a member that has just
-/// started, because such a member can be polled within a second.
+/// How long `finalize` waits for all members to send their status reports. This is enough even for a member
+/// that has just started, because such a member can be polled within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Raises the cluster version if that is due. It is due when all members support a higher version, and either the cluster is new
-/// or the time allowed for a downgrade has ended.
+/// Raises the cluster version if that is due. It is due when all members support a higher version, and either
+/// the cluster is new or the time allowed for a downgrade has ended.
 pub(crate) async fn raise(admissions: &Admissions) {
     if let Err(error) = raise_if_due(admissions).await {
         tracing::warn!("the cluster's version was not raised yet: {error}");
@@ -40,7 +40,8 @@ pub(crate) async fn raise(admissions: &Admissions) {
 async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     let replica = &admissions.replica;
     let _turn = admissions.version_lock.lock().await;
-    // The previous leader may have raised the version already, with an entry that this new leader has not applied yet.
+    // The previous leader may have raised the version already, with an entry that this new leader has not
+    // applied yet.
     let is_current = admissions.has_applied_an_own_entry();
     let upgrade = Upgrade::of(replica)?;
     let Some(to) = upgrade.due() else { return Ok(()) };
@@ -56,7 +57,8 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Raises the cluster version now to the highest version that all members allow, without waiting for the downgrade window to end.
+/// Raises the cluster version now to the highest version that all members allow, without waiting for the
+/// downgrade window to end.
 pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, ClusterError> {
     let until = Instant::now() + ANSWER_TIMEOUT;
     loop {
@@ -82,8 +84,8 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
     }
 }
 
-/// Asks all members for fresh status reports. Returns an empty map if this node has no downgrade settings (`rollback`), as in
-/// the simulation, because no task that polls the members is running then.
+/// Asks all members for fresh status reports. Returns an empty map if this node has no downgrade settings
+/// (`rollback`), as in the simulation, because no task that polls the members is running then.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();
@@ -92,7 +94,8 @@ pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> 
     views.filter_map(|view| Some((view.node_id, Report::from(view.report.as_ref()?)))).collect()
 }
 
-/// Refuses a request to finalize the upgrade if the leader runs an older build, because that build may not understand the request.
+/// Refuses a request to finalize the upgrade if the leader runs an older build, because that build may not
+/// understand the request.
 pub(crate) fn ensure_leader_can_finalize(replica: &Replica) -> Result<(), ClusterError> {
     let upgrade = Upgrade::of(replica)?;
     match replica.route() {
@@ -108,8 +111,8 @@ async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) ->
     let detail = format!("from {} to {to}: {cause}", replica.cluster_version()?);
     let record = replica.audit_record("leader", "cluster version", &detail);
     propose(admissions, Op::Admission(Admission::raise_version(to)), record.clone()).await?;
-    // Check that the version has really risen. The entry that raises it has no effect if an entry just before it recorded that a
-    // member runs an older build.
+    // Check that the version has really risen. The entry that raises it has no effect if an entry just before
+    // it recorded that a member runs an older build.
     let after = Upgrade::of(replica)?;
     let (record, result) = if after.version >= to {
         tracing::info!("raised the cluster version to {to}, which all members support");

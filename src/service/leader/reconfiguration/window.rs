@@ -1,10 +1,10 @@
-//! Runs this member's timer for the downgrade window. That window is the time after an upgrade in which members can still return
-//! to the old build (ADR 0031).
+//! Runs this member's timer for the downgrade window. That window is the time after an upgrade in which
+//! members can still return to the old build (ADR 0031).
 //!
 //! # Invariants
 //!
-//! The timer advances only while all members are recorded as upgraded. It uses the monotonic clock and never the time of day, so
-//! the window can end late but not early.
+//! The timer advances only while all members are recorded as upgraded. It uses the monotonic clock and never
+//! the time of day, so the window can end late but not early.
 
 use std::time::Duration;
 
@@ -18,23 +18,23 @@ use super::version;
 use crate::upgrade::Upgrade;
 use crate::{Services, deadline};
 
-/// The shortest pause between two updates of the downgrade timer. The pause starts short, so that a new cluster gets its version
-/// soon, and grows to the maximum below.
+/// The shortest pause between two updates of the downgrade timer. The pause starts short, so that a new
+/// cluster gets its version soon, and grows to the maximum below.
 const POLL_MIN_INTERVAL: Duration = Duration::from_millis(25);
 const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The first and shortest pause between two writes of the downgrade timer to disk. The pause then grows to the maximum below. It
-/// starts short so that a node that keeps restarting loses little of the counted time.
+/// The first and shortest pause between two writes of the downgrade timer to disk. The pause then grows to
+/// the maximum below. It starts short so that a node that keeps restarting loses little of the counted time.
 const SAVE_MIN_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The most time that one tick adds to the downgrade window's timer. Without this cap, a jump of the monotonic clock could end
-/// the window early. Such a jump can happen when a virtual machine is resumed.
+/// The most time that one tick adds to the downgrade window's timer. Without this cap, a jump of the
+/// monotonic clock could end the window early. Such a jump can happen when a virtual machine is resumed.
 const TICK_MAX_MS: u64 = 10_000;
 
-/// Advances and saves the timer for the downgrade window, the time after an upgrade in which members can still return to the old
-/// build. On the leader, it also raises the cluster version when that is due. It ends once the cluster version is the newest
-/// that this build supports.
+/// Advances and saves the timer for the downgrade window, the time after an upgrade in which members can
+/// still return to the old build. On the leader, it also raises the cluster version when that is due. It ends
+/// once the cluster version is the newest that this build supports.
 pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let replica = &services.replica;
@@ -77,16 +77,17 @@ pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, (
     })
 }
 
-/// Advances this member's timer for the downgrade window (the time after an upgrade in which members can return to the old
-/// build). Merges the other members' timers into it, publishes the result in this node's status reports, and returns it.
+/// Advances this member's timer for the downgrade window (the time after an upgrade in which members can
+/// return to the old build). Merges the other members' timers into it, publishes the result in this node's
+/// status reports, and returns it.
 async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<WindowTimer, KvError> {
     let Services { replica, state, .. } = services;
     let before = counted_at.take();
     replica.reports.views(POLL_MIN_INTERVAL).await;
     let mut upgrade = Upgrade::of(replica)?;
     if !upgrade.outdated().is_empty() {
-        // Catch up with the leader first. A member that replays its log sees outdated records of the members' builds, and must
-        // not mistake them for a downgrade.
+        // Catch up with the leader first. A member that replays its log sees outdated records of the members'
+        // builds, and must not mistake them for a downgrade.
         state.await_linearizable(deadline()).await?;
         upgrade = Upgrade::of(replica)?;
     }

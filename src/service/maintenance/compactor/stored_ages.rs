@@ -1,10 +1,12 @@
-//! Finds the age of the history that was written before this process started, from the stored times of its revisions.
+//! Finds the age of the history that was written before this process started, from the stored times of its
+//! revisions.
 //!
 //! # Invariants
 //!
-//! - The wall clock decides only once, after it has had time to be set. A later jump of the clock changes no age.
-//! - Revisions that are written after the node has first caught up get no age from here. Their stored times may come
-//!   from a clock that was not set yet.
+//! - The wall clock decides only once, after it has had time to be set. A later jump of the clock changes no
+//!   age.
+//! - Revisions that are written after the node has first caught up get no age from here. Their stored times
+//!   may come from a clock that was not set yet.
 
 use std::time::Duration;
 
@@ -21,14 +23,16 @@ use crate::routing::replicated_state::ReplicatedState;
 /// The longest wait for the clock to be set after a boot. A machine with a network needs far less.
 const CLOCK_WAIT_MAX_S: u64 = 15 * 60;
 
-/// The wait for the clock is at most `min_age` divided by this number, so that it adds little to the kept history.
+/// The wait for the clock is at most `min_age` divided by this number, so that it adds little to the kept
+/// history.
 const CLOCK_WAIT_DIVISOR: u32 = 10;
 
-/// The number of steps into which `min_age` is divided. Each costs one lookup, and history is kept for at most one step
-/// too long.
+/// The number of steps into which `min_age` is divided. Each costs one lookup, and history is kept for at
+/// most one step too long.
 const STEPS_COUNT: u32 = 256;
 
-/// Waits until the clock can be trusted. Returns revisions, each with the time from which it is at least `min_age` old.
+/// Waits until the clock can be trusted. Returns revisions, each with the time from which it is at least
+/// `min_age` old.
 pub(super) async fn read(
     state: &ReplicatedState,
     min_age: Duration,
@@ -38,7 +42,8 @@ pub(super) async fn read(
     }
     let reader = state.replica.reader();
     let inherited = reader.revision();
-    // The wait begins only now, because a network that was down since the boot has kept the time servers away too.
+    // The wait begins only now, because a network that was down since the boot has kept the time servers away
+    // too.
     tokio::time::sleep(clock_wait(min_age)).await;
     state.replica.reports.await_time().await;
     look_up(reader, inherited, min_age).await
@@ -59,7 +64,8 @@ async fn look_up(
     for step in 0..STEPS_COUNT {
         let left = min_age * step / STEPS_COUNT;
         let age_ms = u64::try_from(min_age.saturating_sub(left).as_millis()).unwrap_or(u64::MAX);
-        // There is no revision for a time before the history begins, or for one that a wrong clock has made ambiguous.
+        // There is no revision for a time before the history begins, or for one that a wrong clock has made
+        // ambiguous.
         if let Ok(revision) = reader.revision_at(whole_second_ms(now_ms.saturating_sub(age_ms))).await? {
             found.push((now + left, revision.min(up_to)));
         }

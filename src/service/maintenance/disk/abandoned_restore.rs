@@ -1,10 +1,13 @@
-//! Aborts a restore or an import that its client has abandoned, so that the keys uploaded so far do not occupy every member's disk.
+//! Aborts a restore or an import that its client has abandoned, so that the keys uploaded so far do not
+//! occupy every member's disk.
 //!
 //! # Invariants
 //!
-//! - Every member measures how long the restore has been idle, so a change of leader does not reset that time.
+//! - Every member measures how long the restore has been idle, so a change of leader does not reset that
+//!   time.
 //! - Time without a leader does not count, because the client cannot send anything then.
-//! - An abort carries the ID of its restore. So it has no effect if that restore was committed meanwhile, or another one has begun.
+//! - An abort carries the ID of its restore. So it has no effect if that restore was committed meanwhile, or
+//!   another one has begun.
 
 use std::time::Duration;
 
@@ -14,14 +17,17 @@ use futures::future::BoxFuture;
 
 use crate::{Services, deadline, unreadable};
 
-/// The default time without new data after which a restore is aborted. A program that is still running sends a chunk within
-/// seconds. The timeout is much longer, so that a person can send the restore's requests by hand.
+/// The default time without new data after which a restore is aborted. A program that is still running sends
+/// a chunk within seconds. The timeout is much longer, so that a person can send the restore's requests by
+/// hand.
 pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
 
-/// Pause between two checks of a restore's progress. Each check that finds no change adds this much to the restore's idle time.
+/// Pause between two checks of a restore's progress. Each check that finds no change adds this much to the
+/// restore's idle time.
 const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While this node leads, aborts any restore that has uploaded no data for `timeout`. Runs until this future is dropped.
+/// While this node leads, aborts any restore that has uploaded no data for `timeout`. Runs until this future
+/// is dropped.
 pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let replica = &services.replica;
@@ -48,8 +54,8 @@ pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'stat
 
 async fn abort(services: &Services, idle: StagedRestore, timeout: Duration) -> Result<(), KvError> {
     let Services { replica, state, audit, .. } = services;
-    // Catch up and check the restore's progress again before aborting it. A new leader may not have applied the latest uploaded
-    // chunks yet.
+    // Catch up and check the restore's progress again before aborting it. A new leader may not have applied
+    // the latest uploaded chunks yet.
     state.catch_up().await?;
     if replica.reader.staged_restore().await.map_err(unreadable)? != Some(idle) {
         return Ok(());
@@ -74,7 +80,8 @@ struct Idle {
 }
 
 impl Idle {
-    /// Records one periodic check of the restore's progress, and returns how long the restore has been unchanged.
+    /// Records one periodic check of the restore's progress, and returns how long the restore has been
+    /// unchanged.
     fn check(&mut self, staged: StagedRestore) -> Duration {
         let is_unchanged = self.seen.replace(staged) == Some(staged);
         self.time = if is_unchanged { self.time + RESTORE_CHECK_INTERVAL } else { Duration::ZERO };

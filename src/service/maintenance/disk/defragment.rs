@@ -1,4 +1,5 @@
-//! Returns this node's unused disk space to the file system on request. Reads and writes go on meanwhile. It frees:
+//! Returns this node's unused disk space to the file system on request. Reads and writes go on meanwhile. It
+//! frees:
 //!
 //! - compacted history;
 //! - free pages of the state file;
@@ -28,23 +29,25 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{millis, stopping, unreadable};
 
-/// The most attempts to delete the compacted history. Retries are needed because a write that deletes large values can time out
-/// and still be applied.
+/// The most attempts to delete the compacted history. Retries are needed because a write that deletes large
+/// values can time out and still be applied.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
 
-/// Pause before retrying a defragmentation that could not start because another task was copying the state file.
+/// Pause before retrying a defragmentation that could not start because another task was copying the state
+/// file.
 const BUSY_RETRY_MS: u64 = 1_000;
 
-/// The timeout for making a snapshot of an empty state; a larger state gets more time. A timeout is needed because Raft silently
-/// defers a snapshot for which the disk has no space.
+/// The timeout for making a snapshot of an empty state; a larger state gets more time. A timeout is needed
+/// because Raft silently defers a snapshot for which the disk has no space.
 const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
 
-/// The assumed speed of making a snapshot, in bytes of state per millisecond. It determines how much time a large state adds to
-/// `SNAPSHOT_MIN_TIMEOUT_MS`. The value is 1 MB a second, which is slower than any working disk.
+/// The assumed speed of making a snapshot, in bytes of state per millisecond. It determines how much time a
+/// large state adds to `SNAPSHOT_MIN_TIMEOUT_MS`. The value is 1 MB a second, which is slower than any
+/// working disk.
 const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
 
-/// How long a defragmentation waits for Raft to purge the log. The wait is limited because Raft defers the purge of entries that
-/// it is still sending to a follower.
+/// How long a defragmentation waits for Raft to purge the log. The wait is limited because Raft defers the
+/// purge of entries that it is still sending to a follower.
 const LOG_PURGE_WAIT_MS: u64 = 5_000;
 
 /// Why a defragmentation failed, entirely or in part.
@@ -59,7 +62,8 @@ pub enum DefragmentError {
     /// The state's file could not be replaced with a smaller one.
     #[error("state.redb was not defragmented: {0}")]
     Shrink(#[from] DefragError),
-    /// The state file was defragmented, but no new snapshot could be made. So the log and the old snapshot still take their space.
+    /// The state file was defragmented, but no new snapshot could be made. So the log and the old snapshot
+    /// still take their space.
     #[error(
         "state.redb was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
     )]
@@ -74,7 +78,8 @@ pub struct Defragmenter {
 }
 
 impl Defragmenter {
-    /// Returns this node's unused disk space to the file system, by shrinking the state's file, the snapshot and the log.
+    /// Returns this node's unused disk space to the file system, by shrinking the state's file, the snapshot
+    /// and the log.
     ///
     /// # Errors
     /// [`DefragmentError`], which says how far it got.
@@ -82,7 +87,8 @@ impl Defragmenter {
         Box::pin(async move {
             let steps = async {
                 self.purge_here().await.map_err(DefragmentError::Purge)?;
-                // Purge the log first. That needs no disk space, and frees some for the defragmented copy of the state file.
+                // Purge the log first. That needs no disk space, and frees some for the defragmented copy of
+                // the state file.
                 self.purge_covered_log().await?;
                 self.shrink_state().await?;
                 self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;
@@ -104,11 +110,11 @@ impl Defragmenter {
         }
     }
 
-    /// Deletes any remaining compacted history, by proposing log entries, and waits until this node has applied them. It needs
-    /// no quorum if nothing is left to delete.
+    /// Deletes any remaining compacted history, by proposing log entries, and waits until this node has
+    /// applied them. It needs no quorum if nothing is left to delete.
     async fn purge_here(&self) -> Result<(), KvError> {
-        // Catch up with the leader first, because another member may just have acknowledged a compaction that this node has not
-        // applied yet.
+        // Catch up with the leader first, because another member may just have acknowledged a compaction that
+        // this node has not applied yet.
         if self.replica.has_leader() {
             self.state.catch_up().await.ok();
         }
@@ -129,8 +135,8 @@ impl Defragmenter {
         loop {
             let reader = self.replica.reader().clone();
             match runtime::blocking(move || reader.defragment()).await? {
-                // Another task is already copying the state's file. Its copy may have begun before the history was purged, so
-                // wait, and then make a new copy.
+                // Another task is already copying the state's file. Its copy may have begun before the
+                // history was purged, so wait, and then make a new copy.
                 Err(DefragError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
                 ended => return ended.map(drop),
             }
@@ -170,8 +176,8 @@ fn snapshot_index(metrics: &Metrics) -> Option<u64> {
     metrics.snapshot.as_ref().map(|last| last.index())
 }
 
-/// Returns the highest log index that may be purged, which is the snapshot's last index. On a leader, the result is also capped
-/// at the highest index that all members have replicated.
+/// Returns the highest log index that may be purged, which is the snapshot's last index. On a leader, the
+/// result is also capped at the highest index that all members have replicated.
 fn purgeable_index(metrics: &Metrics) -> Option<u64> {
     let matched = metrics.replication.iter().flat_map(|members| members.values());
     matched.map(|last| last.as_ref().map(|last| last.index())).fold(snapshot_index(metrics), Ord::min)

@@ -1,9 +1,10 @@
 //! Monitors this node's disk, and keeps the node from leading while the disk is unhealthy.
 //!
-//! A leader with an unhealthy disk transfers the leadership if the healthy voters are a majority. A follower with an unhealthy
-//! disk reports that to the leader. A node does not campaign while its disk hangs. If its disk is unhealthy in another way, it
-//! campaigns only after the cluster has had no leader for a while. It must campaign eventually, because a cluster whose disks
-//! are all full still needs a leader to accept deletes.
+//! A leader with an unhealthy disk transfers the leadership if the healthy voters are a majority. A follower
+//! with an unhealthy disk reports that to the leader. A node does not campaign while its disk hangs. If its
+//! disk is unhealthy in another way, it campaigns only after the cluster has had no leader for a while. It
+//! must campaign eventually, because a cluster whose disks are all full still needs a leader to accept
+//! deletes.
 //!
 //! # Invariants
 //!
@@ -25,20 +26,20 @@ use tokio::task::JoinHandle;
 
 use crate::Services;
 
-/// After a slow fsync, the node waits this long without another one before it logs that its disk is healthy again. The delay is
-/// needed because a slow disk looks healthy between two fsyncs.
+/// After a slow fsync, the node waits this long without another one before it logs that its disk is healthy
+/// again. The delay is needed because a slow disk looks healthy between two fsyncs.
 const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
 
-/// Checks this node's disk periodically, and publishes its metrics. If the disk is unhealthy, it reports that to the leader, or
-/// tries to transfer this node's leadership. Runs until this future is dropped.
+/// Checks this node's disk periodically, and publishes its metrics. If the disk is unhealthy, it reports that
+/// to the leader, or tries to transfer this node's leadership. Runs until this future is dropped.
 pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut watch = Watch::new(Instant::now());
         let heartbeats = Heartbeats(services.replica.disk.syncs());
         let mut ticks = aspen_raft::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
         loop {
-            // Check at once when the disk becomes full or has space again, without waiting for the next tick. The leader keeps
-            // sending entries to a full disk until it gets this node's report.
+            // Check at once when the disk becomes full or has space again, without waiting for the next tick.
+            // The leader keeps sending entries to a full disk until it gets this node's report.
             tokio::select! {
                 biased;
                 () = services.replica.disk.space().refusal_changed() => {}
@@ -54,8 +55,9 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
 
 /// A drop guard that tells `SyncMonitor` that the disk monitor task has stopped sending heartbeats.
 ///
-/// `SyncMonitor` uses those heartbeats to distinguish a hanging disk from a paused process. After the drop, it assumes that the
-/// process is never paused. That way it still notices a disk that hangs while the node shuts down.
+/// `SyncMonitor` uses those heartbeats to distinguish a hanging disk from a paused process. After the drop,
+/// it assumes that the process is never paused. That way it still notices a disk that hangs while the node
+/// shuts down.
 struct Heartbeats<'a>(&'a SyncMonitor);
 
 impl Drop for Heartbeats<'_> {
@@ -114,8 +116,8 @@ impl Watch {
         }
     }
 
-    /// Records the disk's state, and returns the previous state if it has changed. A change from `Slow` to `Well` is ignored
-    /// until the disk has not been slow for `SLOW_REMEMBERED`.
+    /// Records the disk's state, and returns the previous state if it has changed. A change from `Slow` to
+    /// `Well` is ignored until the disk has not been slow for `SLOW_REMEMBERED`.
     fn note(&mut self, state: DiskState, now: Instant) -> Option<DiskState> {
         if (self.last, state) == (DiskState::Slow, DiskState::Well) && now - self.last_seen < SLOW_REMEMBERED
         {
@@ -125,8 +127,8 @@ impl Watch {
         Some(std::mem::replace(&mut self.last, state)).filter(|before| *before != state)
     }
 
-    /// Decides whether this node may stand for election. A node that was removed, or whose disk hangs, may not. With any other
-    /// disk problem, it may only after the cluster has had no leader for a while.
+    /// Decides whether this node may stand for election. A node that was removed, or whose disk hangs, may
+    /// not. With any other disk problem, it may only after the cluster has had no leader for a while.
     fn fitness(&self, services: &Services, status: &DiskStatus, now: Instant) -> Fitness {
         let replica = &services.replica;
         let leaderless = replica.consensus.last_heard().unwrap_or(now - self.started);
@@ -161,7 +163,8 @@ impl Watch {
         let bound = Duration::from_millis(DISK_WATCH_INTERVAL_MS);
         match tokio::time::timeout(bound, trigger.transfer_leader(successor)).await {
             Ok(Ok(())) => {}
-            // The transfer failed because Raft has stopped. A debug message is enough, because the Raft actor reports the cause.
+            // The transfer failed because Raft has stopped. A debug message is enough, because the Raft actor
+            // reports the cause.
             Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
             Err(_) => {
                 tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis());
@@ -201,8 +204,8 @@ fn publish(status: &DiskStatus, state_bytes: u64) {
     metrics::gauge!("aspen_disk_is_stalled").set(flag(status.state == DiskState::Stalled));
     metrics::gauge!("aspen_storage_fsync_under_way_seconds").set(status.sync_ms as f64 / 1_000.0);
     if let Some((free, reserve)) = status.free_bytes.zip(status.reserve_bytes) {
-        // While the disk refuses writes, report no usable space even if more than the reserve is free. A full disk accepts
-        // writes again only once its free space is clearly above the reserve.
+        // While the disk refuses writes, report no usable space even if more than the reserve is free. A full
+        // disk accepts writes again only once its free space is clearly above the reserve.
         let usable = if refusing { 0 } else { free.saturating_sub(reserve) };
         metrics::gauge!("etcd_server_quota_backend_bytes").set(state_bytes.saturating_add(usable) as f64);
     }
@@ -219,8 +222,8 @@ fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskS
         DiskState::Slow => tracing::warn!(
             "slow disk on node {own}: an fsync has been in progress for {sync_ms} ms. Check the disk's health and what else uses it"
         ),
-        // The stalled fsync has already ended, between two checks. `sync_ms` is therefore not its duration, and is left out of
-        // the message.
+        // The stalled fsync has already ended, between two checks. `sync_ms` is therefore not its duration,
+        // and is left out of the message.
         DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
             "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node avoids the leadership for a while. Check the disk's health"
         ),

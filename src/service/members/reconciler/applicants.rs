@@ -1,4 +1,5 @@
-//! Answers the machines that have asked for new node IDs since the reconciler's last round, and assigns the IDs.
+//! Answers the machines that have asked for new node IDs since the reconciler's last round, and assigns the
+//! IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,29 +18,31 @@ use super::count_step;
 use crate::leader::reconfiguration::applications::Pending;
 use crate::{Services, unreadable};
 
-/// How long `aspen doctor` keeps showing a machine as waiting after its last request for a node ID. A machine that is still
-/// waiting repeats its request several times within this period.
+/// How long `aspen doctor` keeps showing a machine as waiting after its last request for a node ID. A machine
+/// that is still waiting repeats its request several times within this period.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
-/// Lifetime of the join ticket that the leader issues when it admits a machine without one. The machine itself has generated the
-/// ticket's secret. The lifetime is long enough to outlast a change of leader.
+/// Lifetime of the join ticket that the leader issues when it admits a machine without one. The machine
+/// itself has generated the ticket's secret. The lifetime is long enough to outlast a change of leader.
 const TICKET_TTL_MS: u64 = 60_000;
 
 /// What a leader remembers about the machines that have asked for new node IDs.
 #[derive(Default)]
 pub(super) struct Applicants {
     waiting: BTreeMap<PublicKey, (Finding, Instant)>,
-    /// The node IDs that appear in the configured member lists but were never assigned. This set is needed because the
-    /// replicated state records only the highest assigned ID. Machines join in any order, so lower IDs may still be free.
+    /// The node IDs that appear in the configured member lists but were never assigned. This set is needed
+    /// because the replicated state records only the highest assigned ID. Machines join in any order, so
+    /// lower IDs may still be free.
     unused: BTreeSet<NodeId>,
-    /// The nodes that this leader has admitted because the configured member lists named them. See [`View::admitted_by_list`].
+    /// The nodes that this leader has admitted because the configured member lists named them. See
+    /// [`View::admitted_by_list`].
     pub by_list: BTreeSet<NodeId>,
 }
 
 impl Applicants {
-    /// Answers the machines' requests for node IDs in `pending`. A request that needs a membership change first, such as the
-    /// removal of the machine's old ID, is queued again for the next round. Returns the change that the first such request
-    /// needs.
+    /// Answers the machines' requests for node IDs in `pending`. A request that needs a membership change
+    /// first, such as the removal of the machine's old ID, is queued again for the next round. Returns the
+    /// change that the first such request needs.
     pub async fn decide(
         &mut self,
         services: &Services,
@@ -158,16 +161,17 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
     })
 }
 
-/// Whether the machine that asks for a node ID has committed an entry that is missing from this leader's history.
+/// Whether the machine that asks for a node ID has committed an entry that is missing from this leader's
+/// history.
 async fn has_diverged(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
     let Some(position) = call.committed() else { return Ok(false) };
     let guard = services.replica.peers.guard().expect("a node that takes applications has a guard");
     Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains)
 }
 
-/// Whether a machine that is considered diverged actually has the same history as this leader. That is so if this leader has
-/// applied the machine's last entry, and the log hashes at that entry match. Returns false if this leader has purged that entry,
-/// because it then has no hash to compare.
+/// Whether a machine that is considered diverged actually has the same history as this leader. That is so if
+/// this leader has applied the machine's last entry, and the log hashes at that entry match. Returns false if
+/// this leader has purged that entry, because it then has no hash to compare.
 async fn has_same_history(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
     let applied = services.replica.reader.applied_index();
     let Some(end) = call.whole_history().filter(|end| Some(end.log_id.index) <= applied) else {

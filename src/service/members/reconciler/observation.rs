@@ -1,4 +1,5 @@
-//! Builds the reconciler's `View` of the cluster from Raft's metrics, the replicated state and the members' reports.
+//! Builds the reconciler's `View` of the cluster from Raft's metrics, the replicated state and the members'
+//! reports.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

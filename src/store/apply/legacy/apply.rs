@@ -29,8 +29,8 @@ use crate::mvcc::sessions::Answer;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// The cluster version of a cluster that was migrated from release 0.1.0. Every build that can apply the old commands supports
-/// this version.
+/// The cluster version of a cluster that was migrated from release 0.1.0. Every build that can apply the old
+/// commands supports this version.
 pub(crate) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;
 
 // The limits of release 0.1.0 on what one transaction may read and delete, in all its operations together.
@@ -49,8 +49,8 @@ struct Budget {
     delete_bytes: usize,
 }
 
-/// Applies a command of release 0.1.0. The inner result, `Answer`, is the reply or refusal for the client. An outer error means
-/// that the store is broken.
+/// Applies a command of release 0.1.0. The inner result, `Answer`, is the reply or refusal for the client. An
+/// outer error means that the store is broken.
 pub(crate) fn apply(applier: &mut Applier<'_>, command: &Command) -> Result<Answer, StateError> {
     if is_unwritten(applier)? {
         applier.head.revisions.current = Revision(0);
@@ -67,9 +67,10 @@ pub(crate) fn apply(applier: &mut Applier<'_>, command: &Command) -> Result<Answ
     Ok(answer)
 }
 
-/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. The revision alone does not show that,
-/// because such a store is saved at revision 1, like an empty store of the current release. A new member starts with that same
-/// empty store, so it can apply the old release's log from its first entry.
+/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. The revision alone
+/// does not show that, because such a store is saved at revision 1, like an empty store of the current
+/// release. A new member starts with that same empty store, so it can apply the old release's log from its
+/// first entry.
 fn is_unwritten(applier: &Applier<'_>) -> Result<bool, StateError> {
     let (revisions, sessions) = (applier.head.revisions, applier.head.sessions);
     Ok(revisions.current == Revision(1)
@@ -144,8 +145,8 @@ fn holds(tables: &Tables, compare: &Compare) -> Result<bool, StateError> {
     })
 }
 
-/// Returns the first keys of `range` that fit into the remaining delete budget, and charges them to it. The flag says whether
-/// the range has more keys.
+/// Returns the first keys of `range` that fit into the remaining delete budget, and charges them to it. The
+/// flag says whether the range has more keys.
 fn keys_to_delete(
     tables: &Tables,
     range: &KeyRange,
@@ -192,8 +193,8 @@ fn read_page(
     Ok(OpResult::Range { kvs, more })
 }
 
-/// Applies a command of release 0.1.0 about join tickets or members, by converting it to the matching current request. These
-/// commands belonged to no client session, so no reply is stored for retries.
+/// Applies a command of release 0.1.0 about join tickets or members, by converting it to the matching current
+/// request. These commands belonged to no client session, so no reply is stored for retries.
 fn admit(applier: &mut Applier<'_>, op: &MemberOp) -> Result<WriteReply, Failure> {
     let bytes = Bytes::copy_from_slice;
     let supports = MIGRATED_VERSION.0;

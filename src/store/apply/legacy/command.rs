@@ -1,7 +1,7 @@
 //! The commands and replies of release 0.1.0.
 //!
-//! A command is the byte `01`, then postcard. No protobuf message begins with that byte, because it would name field 0.
-//! This command sets the key `k` to `v`:
+//! A command is the byte `01`, then postcard. No protobuf message begins with that byte, because it would
+//! name field 0. This command sets the key `k` to `v`:
 //!
 //! ```text
 //! 01           version of the encoding
@@ -90,7 +90,8 @@ pub(crate) enum CompareTarget {
     ModRevision(u64),
 }
 
-/// An operation in a transaction of release 0.1.0. That release had no leases, so `_lease` is an unused placeholder in the encoding.
+/// An operation in a transaction of release 0.1.0. That release had no leases, so `_lease` is an unused
+/// placeholder in the encoding.
 #[derive(Debug, Deserialize)]
 pub(crate) enum TxnOp {
     Put { key: Bytes, value: Bytes, _lease: u64 },
@@ -145,8 +146,9 @@ pub(crate) enum MemberOp {
     RevokeTicket { id: [u8; 8] },
 }
 
-/// A write's reply, in the format in which release 0.1.0 stored it in a client's session. There is no such legacy type for
-/// errors, because the errors that a session could store have the same encoding in the current release.
+/// A write's reply, in the format in which release 0.1.0 stored it in a client's session. There is no such
+/// legacy type for errors, because the errors that a session could store have the same encoding in the
+/// current release.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WriteReply {
     pub(crate) revision: Revision,
@@ -210,7 +212,8 @@ impl From<OpResult> for Response {
     }
 }
 
-/// Converts a current reply to the type of release 0.1.0. A delete's `more` flag is lost, which does not change the encoded length.
+/// Converts a current reply to the type of release 0.1.0. A delete's `more` flag is lost, which does not
+/// change the encoded length.
 impl From<&Reply> for WriteReply {
     fn from(reply: &Reply) -> Self {
         let pair = |kv: &KeyValue| Pair {

@@ -1,11 +1,12 @@
 //! Compaction by the rules of release 0.1.0.
 //!
-//! That release had one undo record for each change, which held the key's previous state. A compaction dropped the oldest
-//! records, a bounded number at a time. The revision of the last dropped record became the oldest readable revision.
+//! That release had one undo record for each change, which held the key's previous state. A compaction
+//! dropped the oldest records, a bounded number at a time. The revision of the last dropped record became the
+//! oldest readable revision.
 //!
 //! # Invariants
-//! - The state's purge position marks the last purged change. The changes after it are exactly those that would still have an
-//!   undo record in release 0.1.0.
+//! - The state's purge position marks the last purged change. The changes after it are exactly those that
+//!   would still have an undo record in release 0.1.0.
 //! - A purged change keeps its row only if it set a key. That row has no link to the key's previous change.
 
 use std::ops::Bound;
@@ -58,9 +59,10 @@ pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
     Ok(())
 }
 
-/// Computes the purge position, which is the ID of the last change that counts as purged. `oldest` is the first change that is
-/// still in the history. If `oldest` belongs to the revision `compacted`, the position is just before `oldest`. Otherwise, it is
-/// at the end of the revision `compacted`. Returns `None` if nothing is compacted.
+/// Computes the purge position, which is the ID of the last change that counts as purged. `oldest` is the
+/// first change that is still in the history. If `oldest` belongs to the revision `compacted`, the position
+/// is just before `oldest`. Otherwise, it is at the end of the revision `compacted`. Returns `None` if
+/// nothing is compacted.
 pub(crate) fn purge_position(compacted: Revision, oldest: Option<ChangeId>) -> Option<ChangeId> {
     let inside = oldest.filter(|oldest| oldest.revision == compacted);
     let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));
@@ -75,8 +77,8 @@ fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<ChangeId>, StateError
     rows.take(max_count).map(|row| ChangeId::from_key(&row?.0)).collect()
 }
 
-/// Purges one change. It removes the row of the value that the change replaced, and the change's link to that row. If the change
-/// is a deletion, its own row is removed too.
+/// Purges one change. It removes the row of the value that the change replaced, and the change's link to that
+/// row. If the change is a deletion, its own row is removed too.
 fn forget(applier: &mut Applier<'_>, change: ChangeId) -> Result<(), StateError> {
     let row = change.to_key();
     let sealed = applier.tables.get(Table::Changes, &row)?.expect("only a later change removes this one");

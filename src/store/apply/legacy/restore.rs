@@ -17,7 +17,8 @@ use crate::files::format::packed::Value;
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::head;
 
-// Release 0.1.0's limits for one restored key: the length of its name, the length of its value, and its version.
+// Release 0.1.0's limits for one restored key: the length of its name, the length of its value, and its
+// version.
 const KEY_MAX_BYTES: usize = 4 * 1024;
 const VALUE_MAX_BYTES: usize = 1024 * 1024 - 8 * 1024;
 const VERSION_MAX: u64 = 1 << 62;
@@ -75,8 +76,8 @@ fn stage_chunk(
     Ok(reply)
 }
 
-/// Decodes and validates the rows of one backup chunk. Their keys must ascend and come after `last`, and none may be newer than
-/// the backup's `revision`.
+/// Decodes and validates the rows of one backup chunk. Their keys must ascend and come after `last`, and none
+/// may be newer than the backup's `revision`.
 fn take_rows<'c>(mut rows: &'c [u8], last: &[u8], revision: Revision) -> Result<Vec<BackupRow<'c>>, String> {
     let mut taken: Vec<BackupRow<'c>> = Vec::new();
     while !rows.is_empty() {

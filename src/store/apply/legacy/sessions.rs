@@ -1,8 +1,10 @@
-//! Applies writes that release 0.1.0 logged with a session, which keeps a retried write from being applied twice.
+//! Applies writes that release 0.1.0 logged with a session, which keeps a retried write from being applied
+//! twice.
 //!
-//! The current session rules apply, with one exception: the total size of the stored replies is measured in the encoding of
-//! 0.1.0. In that release, the limit on this total decided which sessions were forgotten, and so which later writes were
-//! refused. Applying that release's log must give the same results. The total is kept in its own row of the table `meta`.
+//! The current session rules apply, with one exception: the total size of the stored replies is measured in
+//! the encoding of 0.1.0. In that release, the limit on this total decided which sessions were forgotten, and
+//! so which later writes were refused. Applying that release's log must give the same results. The total is
+//! kept in its own row of the table `meta`.
 
 use std::ops::Bound;
 
@@ -16,14 +18,15 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{encoding, head};
 
-/// The key of the `meta` row that holds the total length of all sessions' stored replies, in the encoding of release 0.1.0. The
-/// row is absent until a session is stored.
+/// The key of the `meta` row that holds the total length of all sessions' stored replies, in the encoding of
+/// release 0.1.0. The row is absent until a session is stored.
 pub(crate) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
 
 const SESSIONS_MAX_COUNT: u64 = 10_000;
 const REPLIES_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Applies a write by calling `run`, unless its session shows that the write was already applied or may have been.
+/// Applies a write by calling `run`, unless its session shows that the write was already applied or may have
+/// been.
 pub(crate) fn run_once(
     applier: &mut Applier<'_>,
     tag: &SessionTag,
@@ -51,9 +54,9 @@ pub(crate) fn run_once(
     let answer = run(applier)?;
     applier.store_session(&session.id, session.sequence, revision_before, &answer);
     applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
-    // The search for the least recently used session begins at `first_stamp`. Set it to exactly that session's position in the
-    // order of last use. The migration of 0.1.0's data does the same, and applying the log must produce the same rows as the
-    // migration.
+    // The search for the least recently used session begins at `first_stamp`. Set it to exactly that
+    // session's position in the order of last use. The migration of 0.1.0's data does the same, and applying
+    // the log must produce the same rows as the migration.
     applier.head.sessions.first_stamp = oldest(applier)?.0;
     Ok(answer)
 }

@@ -1,12 +1,15 @@
-//! Restores the catalog of a backup, which holds its users, roles, clients and leases, including leases that have no keys.
+//! Restores the catalog of a backup, which holds its users, roles, clients and leases, including leases that
+//! have no keys.
 //!
 //! # Invariants
 //!
-//! - A restore removes no credential and no permission. The store's users, roles and clients stay as they are, and those of the
-//!   backup are added unless they conflict with them or exceed the limit on clients. An existing user that was imported from
-//!   etcd without a password gets the password from the backup.
-//! - A restore never disables authentication, and enables it only if the user root has the role root and can log in.
-//! - The catalog takes effect in the same commit as the keys, so the keys are never readable before its access rules are added.
+//! - A restore removes no credential and no permission. The store's users, roles and clients stay as they
+//!   are, and those of the backup are added unless they conflict with them or exceed the limit on clients. An
+//!   existing user that was imported from etcd without a password gets the password from the backup.
+//! - A restore never disables authentication, and enables it only if the user root has the role root and can
+//!   log in.
+//! - The catalog takes effect in the same commit as the keys, so the keys are never readable before its
+//!   access rules are added.
 
 use std::ops::Bound;
 
@@ -27,13 +30,13 @@ use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog}
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::RowBounds;
 
-// Until a restore commits, each of its users, roles and clients is a row of `Table::Meta`. The row's key is this prefix followed
-// by the key that it will have in `Table::Auth`. The prefix must stay stable.
+// Until a restore commits, each of its users, roles and clients is a row of `Table::Meta`. The row's key is
+// this prefix followed by the key that it will have in `Table::Auth`. The prefix must stay stable.
 const STAGED: &[u8] = b"restoring_auth/";
 const ALL_STAGED: RowBounds<'static> = (Bound::Included(STAGED), Bound::Excluded(b"restoring_auth0"));
 
-/// A restore's report names at most this many of the users, roles and clients that were skipped. That many names fill a few
-/// lines of a terminal.
+/// A restore's report names at most this many of the users, roles and clients that were skipped. That many
+/// names fill a few lines of a terminal.
 const SKIPPED_NAMES_MAX_COUNT: usize = 20;
 
 /// A row of [`Table::Auth`]: its key, and the encoded user, role or client.
@@ -59,8 +62,8 @@ impl Applier<'_> {
         }
         self.stage_auth(part);
         let mut staged = head::load_staged_catalog(self.tables)?.unwrap_or_default();
-        // The restored keys may keep the revisions that they have in the backup only if this store is empty. Otherwise this
-        // store's clients may have read other values at the same revisions.
+        // The restored keys may keep the revisions that they have in the backup only if this store is empty.
+        // Otherwise this store's clients may have read other values at the same revisions.
         if part.keeps_revisions && self.head.keys == 0 {
             staged.keeps_after.get_or_insert(self.head.revisions.current);
         }
@@ -91,8 +94,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Removes the users, roles and clients that a restore has uploaded but not yet committed. Returns them as keys and rows for
-    /// [`Table::Auth`].
+    /// Removes the users, roles and clients that a restore has uploaded but not yet committed. Returns them
+    /// as keys and rows for [`Table::Auth`].
     fn take_staged_auth(&mut self) -> Result<Vec<AuthRow>, StateError> {
         let mut staged = Vec::new();
         for row in self.tables.rows(Table::Meta, ALL_STAGED)? {
@@ -106,7 +109,8 @@ impl Applier<'_> {
         Ok(staged)
     }
 
-    /// Discards the users, roles, clients and options (the catalog) of an uncommitted restore. Returns whether it had a catalog.
+    /// Discards the users, roles, clients and options (the catalog) of an uncommitted restore. Returns
+    /// whether it had a catalog.
     pub(super) fn discard_catalog(&mut self) -> Result<bool, StateError> {
         if head::load_staged_catalog(self.tables)?.is_none() {
             return Ok(false);
@@ -115,8 +119,9 @@ impl Applier<'_> {
         self.take_staged_auth().map(|_| true)
     }
 
-    /// Adds the backup's users, roles and clients, and returns the restore's report. It enables authentication if the backup had
-    /// it enabled and the root user can log in. The keys and leases must already be committed.
+    /// Adds the backup's users, roles and clients, and returns the restore's report. It enables
+    /// authentication if the backup had it enabled and the root user can log in. The keys and leases must
+    /// already be committed.
     pub(super) fn commit_catalog(
         &mut self,
         restoring: &Restoring,
@@ -124,8 +129,8 @@ impl Applier<'_> {
     ) -> Result<RestoreReport, StateError> {
         let own_root = auth::user(self.tables, ROOT)?;
         let mut report = self.add_staged_auth()?;
-        // A root user without a password can log in only if it came from the backup. It then logs in by certificate, as it did
-        // in the backup's cluster.
+        // A root user without a password can log in only if it came from the backup. It then logs in by
+        // certificate, as it did in the backup's cluster.
         let can_log_in = |root: &User| !root.password.is_empty() || own_root.as_ref() != Some(root);
         let has_root =
             auth::user(self.tables, ROOT)?.is_some_and(|root| AuthView::is_root(&root) && can_log_in(&root));
@@ -179,16 +184,17 @@ impl Applier<'_> {
     }
 }
 
-/// Gives an existing user (`own`) the password of the backup's user of the same name (`staged`), and returns the encoded result.
-/// Returns `None` if the existing user already has a password, or has the option `no_password`.
+/// Gives an existing user (`own`) the password of the backup's user of the same name (`staged`), and returns
+/// the encoded result. Returns `None` if the existing user already has a password, or has the option
+/// `no_password`.
 fn with_password(own: &[u8], staged: &[u8]) -> Option<Vec<u8>> {
     let (own, User { password, options, .. }) = (User::decode(own).ok()?, User::decode(staged).ok()?);
     let lacks_one = own.password.is_empty() && own.options.is_none_or(|options| !options.no_password);
     lacks_one.then(|| User { password, options, ..own }.encode_to_vec())
 }
 
-/// Adds a client from the backup to `clients`, and returns whether it was added. It is skipped if the list is full, or if
-/// another client has the same public key, token or ticket.
+/// Adds a client from the backup to `clients`, and returns whether it was added. It is skipped if the list is
+/// full, or if another client has the same public key, token or ticket.
 fn admit(clients: &mut Vec<Client>, row: &[u8]) -> bool {
     let client = Client::decode(row).expect("a staged row was encoded here and has a checksum");
     let is_shared = |own: &[u8], other: &[u8]| !own.is_empty() && own == other;

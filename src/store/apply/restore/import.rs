@@ -1,13 +1,14 @@
-//! Imports another store (the source) together with its revision numbers. Restored keys keep the source's revisions, and so do
-//! the source's later changes, which are copied (mirrored) to this store. The source's clients can then resume their watches and
-//! comparisons on this store.
+//! Imports another store (the source) together with its revision numbers. Restored keys keep the source's
+//! revisions, and so do the source's later changes, which are copied (mirrored) to this store. The source's
+//! clients can then resume their watches and comparisons on this store.
 //!
-//! If keeping the revisions could mislead this store's own clients, the revision jumps ahead as in any restore, and the history
-//! is compacted. The clients of both stores then have to read again.
+//! If keeping the revisions could mislead this store's own clients, the revision jumps ahead as in any
+//! restore, and the history is compacted. The clients of both stores then have to read again.
 //!
 //! # Invariants
 //!
-//! - This store's revision never falls, and each new `mod_revision` of a key is above all that the key has had in this store.
+//! - This store's revision never falls, and each new `mod_revision` of a key is above all that the key has
+//!   had in this store.
 //! - If this store continues the source's revisions, every key has the source's `mod_revision`.
 //! - A key always keeps the source's `create_revision` and version, so locks and elections keep their order.
 //! - A mirrored change never overwrites a value that a client has put in this store.
@@ -27,16 +28,17 @@ use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog}
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 
-/// Changes that an import copies from the source store get sub-revisions (positions within a revision) from this number upwards.
-/// No client's write has this many changes, so a key's sub-revision shows whether the import or a client wrote it. It must stay
-/// stable.
+/// Changes that an import copies from the source store get sub-revisions (positions within a revision) from
+/// this number upwards. No client's write has this many changes, so a key's sub-revision shows whether the
+/// import or a client wrote it. It must stay stable.
 const FIRST_MIRRORED_SUB: u32 = 1 << 31;
 
-/// Whether the restored store may continue from the backup's revision, instead of jumping to a much higher one. All of these
-/// must hold:
+/// Whether the restored store may continue from the backup's revision, instead of jumping to a much higher
+/// one. All of these must hold:
 ///
 /// - The restore asked for that while the store was empty.
-/// - The store's revision at that time was below the backup's. It may also be equal if the backup has no keys.
+/// - The store's revision at that time was below the backup's. It may also be equal if the backup has no
+///   keys.
 /// - Every restored key has kept the `mod_revision` that it has in the backup.
 pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bool {
     let is_unused = |own: Revision| {
@@ -46,9 +48,10 @@ pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bo
 }
 
 impl Applier<'_> {
-    /// Whether a restored key may keep the `mod_revision` that it has in the backup. It may only if this store's history proves
-    /// that the key has not existed in this store at that revision or later. The store is empty now, so it suffices that any
-    /// deletion of the key came before that revision. If that revision is compacted, there is no proof.
+    /// Whether a restored key may keep the `mod_revision` that it has in the backup. It may only if this
+    /// store's history proves that the key has not existed in this store at that revision or later. The store
+    /// is empty now, so it suffices that any deletion of the key came before that revision. If that revision
+    /// is compacted, there is no proof.
     pub(super) fn may_keep_revision(&self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.mod_revision <= self.head.revisions.compacted {
             return Ok(false);
@@ -58,7 +61,8 @@ impl Applier<'_> {
         Ok(deleted.revision < row.mod_revision)
     }
 
-    /// Applies one batch of changes that were copied from the source store. Either all of them take effect, or none.
+    /// Applies one batch of changes that were copied from the source store. Either all of them take effect,
+    /// or none.
     pub(super) fn mirror(&mut self, id: RestoreId, step: &RestoreMirror, request: &Request) -> Outcome {
         let restored = head::load_restored_catalog(self.tables)?.filter(|restored| restored.id == id);
         let (Some(RestoredCatalog { report, import: Some(mut import), .. }), Some(_)) =
@@ -94,9 +98,10 @@ impl Applier<'_> {
         Ok(Ok(self.mirror_reply(import, false)))
     }
 
-    /// Checks a batch of the source store's changes before any is applied. Returns `None` if it finds that a client of this
-    /// store has changed a key that the batch changes too. Otherwise it returns a fallback revision, far above any in use. The
-    /// caller moves the store to it if the source's revisions cannot be kept.
+    /// Checks a batch of the source store's changes before any is applied. Returns `None` if it finds that a
+    /// client of this store has changed a key that the batch changes too. Otherwise it returns a fallback
+    /// revision, far above any in use. The caller moves the store to it if the source's revisions cannot be
+    /// kept.
     fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
         let mut newest = self.head.revisions.current;
         let mut seen = BTreeSet::new();
@@ -112,8 +117,8 @@ impl Applier<'_> {
                     Some(KeyMeta { changed, .. }) => {
                         changed.revision > import.committed_at && changed.sub < FIRST_MIRRORED_SUB
                     }
-                    // The source store has updated a key that does not exist here. If the key has no lease that could have
-                    // expired, a client must have deleted it here.
+                    // The source store has updated a key that does not exist here. If the key has no lease
+                    // that could have expired, a client must have deleted it here.
                     None => is_put && kv.version > 1 && kv.lease == 0,
                 };
             if is_changed_here {

@@ -1,7 +1,7 @@
 //! Encodes and decodes a backup's catalog: its leases, users, roles and clients.
 //!
-//! The catalog follows the file's magic bytes and format number. It consists of its length (u32), its CRC32C (u32) and the
-//! message [`BackupCatalog`]. The secret key for users' login tokens is never in a backup.
+//! The catalog follows the file's magic bytes and format number. It consists of its length (u32), its CRC32C
+//! (u32) and the message [`BackupCatalog`]. The secret key for users' login tokens is never in a backup.
 
 use std::io::{self, Write};
 
@@ -17,12 +17,12 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{auth, encoding};
 
-/// The size limit of a backup's catalog (its leases, users, roles and clients), which is held in memory. As many leases as a
-/// cluster can hold take a third of this, and the rest is enough for 100,000 users.
+/// The size limit of a backup's catalog (its leases, users, roles and clients), which is held in memory. As
+/// many leases as a cluster can hold take a third of this, and the rest is enough for 100,000 users.
 pub(super) const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// Collects the leases, users, roles and clients of a state. Leases that are being revoked are left out. A backup records such a
-/// lease only in the rows of the keys that are still attached to it.
+/// Collects the leases, users, roles and clients of a state. Leases that are being revoked are left out. A
+/// backup records such a lease only in the rows of the keys that are still attached to it.
 pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     let mut leases = Vec::new();
     for row in tables.all_rows(Table::Leases)? {
@@ -42,8 +42,8 @@ pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     })
 }
 
-/// Builds the API response with a state's leases, users, roles and clients. `known` is the checksum of the copy that the caller
-/// already has. If it matches, the response holds only the checksum.
+/// Builds the API response with a state's leases, users, roles and clients. `known` is the checksum of the
+/// copy that the caller already has. If it matches, the response holds only the checksum.
 pub(crate) fn form(tables: &Tables, known: Option<u32>) -> Result<CatalogForm, StateError> {
     let encoded = of(tables)?.encode_to_vec();
     Ok(CatalogForm::new(&encoded, crc32c::crc32c(&encoded), known))
@@ -65,8 +65,8 @@ pub(super) fn write(out: &mut impl Write, catalog: &BackupCatalog) -> io::Result
     out.write_all(&encoded)
 }
 
-/// Reads how many bytes the catalog takes in the file, including its length and checksum fields. `first` must hold at least the
-/// catalog's first four bytes.
+/// Reads how many bytes the catalog takes in the file, including its length and checksum fields. `first` must
+/// hold at least the catalog's first four bytes.
 pub(super) fn length(first: &[u8]) -> Result<usize, BlockError> {
     match u32::from_le_bytes(*first.first_chunk().ok_or(BlockError::Truncated)?) as usize {
         length if length <= CATALOG_MAX_BYTES => Ok(BLOCK_HEAD_BYTES + length),

@@ -1,5 +1,5 @@
-//! The format of a change file. A backup chain is a full backup followed by such files. Each holds the changes from one
-//! [`Position`] to the next, in [blocks].
+//! The format of a change file. A backup chain is a full backup followed by such files. Each holds the
+//! changes from one [`Position`] to the next, in [blocks].
 //!
 //! ```text
 //! "ASPENCHG" | 01 00 00 00 | header | chunk | ... | trailer
@@ -18,8 +18,8 @@
 //! Numbers are little-endian. A change of the layout needs a new format number.
 //!
 //! # Invariants
-//! Revisions grow strictly, and times never go back. All of them are after `from`. Reader and writer hold one chunk and the
-//! catalog in memory.
+//! Revisions grow strictly, and times never go back. All of them are after `from`. Reader and writer hold one
+//! chunk and the catalog in memory.
 
 use std::io::{self, Read, Write};
 
@@ -40,8 +40,8 @@ const DELETE: u8 = 3;
 const CATALOG: u8 = 4;
 const END: u8 = 5;
 
-/// A point in the cluster's history: a revision, and a time at which that revision was the newest. Positions are ordered by
-/// revision, then by time.
+/// A point in the cluster's history: a revision, and a time at which that revision was the newest. Positions
+/// are ordered by revision, then by time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub revision: Revision,
@@ -76,14 +76,15 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], String> {
     Ok(*bytes)
 }
 
-/// Identifies a chain, which is a full backup and the change files after it. Chains are ordered by the revision of their full backup.
+/// Identifies a chain, which is a full backup and the change files after it. Chains are ordered by the
+/// revision of their full backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainId {
     /// The position of the full backup.
     pub base: Position,
     pub cluster_id: ClusterId,
-    /// A random number that distinguishes chains whose full backups have the same revision and time. That can happen for
-    /// different data, because a cluster's history can fork.
+    /// A random number that distinguishes chains whose full backups have the same revision and time. That can
+    /// happen for different data, because a cluster's history can fork.
     pub tag: u32,
 }
 
@@ -101,8 +102,8 @@ pub enum ChangeRow<'c> {
     Revision(Position),
     Put(BackupRow<'c>),
     Delete(&'c [u8]),
-    /// An encoded part of the catalog (the leases, users, roles and clients). [`ChangeReader::into_catalog`] returns the
-    /// complete catalog.
+    /// An encoded part of the catalog (the leases, users, roles and clients). [`ChangeReader::into_catalog`]
+    /// returns the complete catalog.
     Catalog(&'c [u8]),
     /// The revision and time that the backup has reached at the end of this file.
     End(Position),
@@ -139,7 +140,8 @@ impl<'c> ChangeRow<'c> {
 /// Checks that the rows of a change file are valid and in order. The writer and the reader both use it.
 #[derive(Default)]
 struct Sequence {
-    /// The revision that the file has reached so far, and the earliest time that the next revision or the end may have.
+    /// The revision that the file has reached so far, and the earliest time that the next revision or the end
+    /// may have.
     at: Position,
     is_in_revision: bool,
     catalog_bytes: usize,
@@ -189,8 +191,8 @@ impl Sequence {
     }
 }
 
-/// Writes a change file. It returns the I/O errors of the underlying writer, and `InvalidData` for content that the reader would
-/// refuse.
+/// Writes a change file. It returns the I/O errors of the underlying writer, and `InvalidData` for content
+/// that the reader would refuse.
 pub struct ChangeWriter<W> {
     chunks: ChunkWriter<W>,
     sequence: Sequence,
@@ -198,8 +200,9 @@ pub struct ChangeWriter<W> {
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Starts a change file by writing its header. The file's changes begin after `from`. That must be the position of the
-    /// chain's full backup, or the end position of a change file that is already stored in the chain.
+    /// Starts a change file by writing its header. The file's changes begin after `from`. That must be the
+    /// position of the chain's full backup, or the end position of a change file that is already stored in
+    /// the chain.
     pub fn begin(out: W, chain: ChainId, from: Position) -> io::Result<Self> {
         let ChainId { base, cluster_id, tag } = chain;
         let header =
@@ -208,8 +211,9 @@ impl<W: Write> ChangeWriter<W> {
         Ok(Self { chunks, sequence: Sequence::after(from), row: Vec::new() })
     }
 
-    /// Starts the revision `at`, to which the following puts and deletes belong. All of its changes must go into this file. Its
-    /// time is raised if needed, to be after the file's start time and no earlier than the previous revision's.
+    /// Starts the revision `at`, to which the following puts and deletes belong. All of its changes must go
+    /// into this file. Its time is raised if needed, to be after the file's start time and no earlier than
+    /// the previous revision's.
     pub fn revision(&mut self, at: Position) -> io::Result<()> {
         self.push(ChangeRow::Revision(self.raised(at)))
     }
@@ -224,8 +228,8 @@ impl<W: Write> ChangeWriter<W> {
         self.push(ChangeRow::Delete(key))
     }
 
-    /// Finishes the file, and returns its end position. That is `to`, with its time raised if needed, to be after the file's
-    /// start time and no earlier than the last revision's.
+    /// Finishes the file, and returns its end position. That is `to`, with its time raised if needed, to be
+    /// after the file's start time and no earlier than the last revision's.
     ///
     /// The caller passes all leases, users, roles and clients in `catalog` if any of them may have changed.
     pub fn finish(&mut self, to: Position, catalog: Option<&BackupCatalog>) -> io::Result<Position> {
@@ -310,8 +314,8 @@ impl<R: Read> ChangeReader<R> {
         Ok(Self { chain, from, input, chunk: Vec::new(), offset: 0, totals, sequence, catalog: None })
     }
 
-    /// Reads the next row, and returns it only after its checksum was verified. `None` means that the file has ended and was
-    /// intact throughout.
+    /// Reads the next row, and returns it only after its checksum was verified. `None` means that the file
+    /// has ended and was intact throughout.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -338,8 +342,8 @@ impl<R: Read> ChangeReader<R> {
         Ok(Some(row))
     }
 
-    /// Returns the leases, users, roles and clients that the file holds, or `None` if it has no catalog. The file must have been
-    /// read to its end.
+    /// Returns the leases, users, roles and clients that the file holds, or `None` if it has no catalog. The
+    /// file must have been read to its end.
     pub fn into_catalog(self) -> Option<BackupCatalog> {
         self.catalog
     }

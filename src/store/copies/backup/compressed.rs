@@ -25,8 +25,8 @@ use crate::files::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES};
 use crate::files::format::packed::{self, Value};
 use crate::mvcc::encoding::as_bytes;
 
-/// The most bytes that a chunk's rows may take once they are decompressed, unless the chunk has only one row. Readers enforce
-/// this limit, so it must stay stable.
+/// The most bytes that a chunk's rows may take once they are decompressed, unless the chunk has only one row.
+/// Readers enforce this limit, so it must stay stable.
 pub(crate) const EXPANDED_MAX_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(EXPANDED_MAX_BYTES <= SNAPSHOT_CHUNK_MAX_BYTES);
@@ -50,8 +50,8 @@ struct StoredRow<'c> {
 /// Writes a backup's rows as chunks of format 4, with shared key prefixes and compressed values.
 pub(super) struct CompressedChunks<W> {
     chunks: ChunkWriter<W>,
-    /// Whether to leave out shared key prefixes and to compress plain values. A value that is already compressed is copied as it
-    /// is in either case.
+    /// Whether to leave out shared key prefixes and to compress plain values. A value that is already
+    /// compressed is copied as it is in either case.
     compresses: bool,
     /// The last key that was written to the current chunk.
     last_key: Vec<u8>,

@@ -4,8 +4,9 @@
 //! "ASPENBAK" | 04 00 00 00 | catalog | header | chunk | ... | trailer
 //! ```
 //!
-//! The header is a [`BackupHeader`] in postcard. Format 4 has [compressed] rows, and format 3 [plain ones](super::row).
-//! Format 2 is format 3 without the catalog, and format 1 is in [`legacy_backup`]. The decoder returns plain rows for all.
+//! The header is a [`BackupHeader`] in postcard. Format 4 has [compressed] rows, and format 3 [plain
+//! ones](super::row). Format 2 is format 3 without the catalog, and format 1 is in [`legacy_backup`]. The
+//! decoder returns plain rows for all.
 //!
 //! # Invariants
 //! Keys are strictly ascending, so none appears twice. The decoder holds at most the catalog, one block, that
@@ -28,8 +29,8 @@ pub(super) const MAGIC: Magic = *b"ASPENBAK";
 /// The number of the newest backup format, which is compressed. A change of the layout needs a new number.
 pub const VERSION: u32 = 4;
 
-/// The newest backup format with uncompressed rows. It is also the first with a catalog of leases, users, roles and clients.
-/// Releases 0.1.2 and 0.1.3 can read it.
+/// The newest backup format with uncompressed rows. It is also the first with a catalog of leases, users,
+/// roles and clients. Releases 0.1.2 and 0.1.3 can read it.
 pub const PLAIN_VERSION: u32 = 3;
 
 /// The header of a backup. Its layout must stay stable.
@@ -57,8 +58,8 @@ fn describe(error: &BlockError) -> String {
     }
 }
 
-/// A verified part of a backup. Whatever the file's format, the part is returned in format 3: its rows are uncompressed, and its
-/// checksums and totals describe those uncompressed rows.
+/// A verified part of a backup. Whatever the file's format, the part is returned in format 3: its rows are
+/// uncompressed, and its checksums and totals describe those uncompressed rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// The backup's header.
@@ -93,13 +94,14 @@ pub struct BackupDecoder {
     input: BytesMut,
     header: Option<BackupHeader>,
     catalog: Option<BackupCatalog>,
-    /// The layout of the rows. Format 1 has two possible layouts, so for that format this is `None` until the first chunk is decoded.
+    /// The layout of the rows. Format 1 has two possible layouts, so for that format this is `None` until the
+    /// first chunk is decoded.
     layout: Option<Layout>,
-    /// The running key count, chunk count and checksum of the chunks as the file stores them. They are compared with the file's
-    /// trailer.
+    /// The running key count, chunk count and checksum of the chunks as the file stores them. They are
+    /// compared with the file's trailer.
     totals: Totals,
-    /// The running key count, chunk count and checksum of the chunks after their conversion to uncompressed rows. `Decoded::End`
-    /// returns them.
+    /// The running key count, chunk count and checksum of the chunks after their conversion to uncompressed
+    /// rows. `Decoded::End` returns them.
     returned: Totals,
     last_key: Vec<u8>,
     /// The bytes that were decoded so far.
@@ -107,15 +109,16 @@ pub struct BackupDecoder {
     has_ended: bool,
 }
 
-/// `etcdctl snapshot save` accepts a download only if it consists of whole pages of this size, followed by a checksum.
+/// `etcdctl snapshot save` accepts a download only if it consists of whole pages of this size, followed by a
+/// checksum.
 const ETCD_PAGE_BYTES: usize = 512;
 
-/// The length of the SHA-256 checksum that `etcdctl` expects at the end of a file. The decoder ignores that checksum, because
-/// each part of a backup has its own.
+/// The length of the SHA-256 checksum that `etcdctl` expects at the end of a file. The decoder ignores that
+/// checksum, because each part of a backup has its own.
 const ETCD_CHECKSUM_BYTES: usize = 32;
 
-/// The number of zero bytes that pad a backup of `length` bytes to whole pages. `etcdctl` expects this padding before the final
-/// checksum.
+/// The number of zero bytes that pad a backup of `length` bytes to whole pages. `etcdctl` expects this
+/// padding before the final checksum.
 pub fn etcd_padding(length: usize) -> usize {
     length.next_multiple_of(ETCD_PAGE_BYTES) - length
 }
@@ -153,8 +156,8 @@ impl BackupDecoder {
         self.decode_block(header, &part).map(Some)
     }
 
-    /// The backup's leases, users, roles and clients. It is `None` until `next_part` has returned the header, and always for
-    /// formats 1 and 2, which have no catalog.
+    /// The backup's leases, users, roles and clients. It is `None` until `next_part` has returned the header,
+    /// and always for formats 1 and 2, which have no catalog.
     pub fn catalog(&self) -> Option<&BackupCatalog> {
         self.catalog.as_ref()
     }
@@ -182,7 +185,8 @@ impl BackupDecoder {
         etcd_padding(self.length) + ETCD_CHECKSUM_BYTES
     }
 
-    /// The length of the backup's next part (header, chunk or trailer), or `None` if not all of its bytes have arrived.
+    /// The length of the backup's next part (header, chunk or trailer), or `None` if not all of its bytes
+    /// have arrived.
     fn next_length(&self) -> Result<Option<usize>, BackupError> {
         let (part, before) = match self.header {
             Some(_) => (Part::Chunk(self.totals.chunks), 0),
@@ -233,7 +237,8 @@ impl BackupDecoder {
         Ok(Decoded::Chunk { number, checksum, keys, rows: rows.into() })
     }
 
-    /// Converts a chunk's rows from the file's layout to the uncompressed layout of format 3, and returns them with their checksum.
+    /// Converts a chunk's rows from the file's layout to the uncompressed layout of format 3, and returns
+    /// them with their checksum.
     fn plain_rows(&mut self, checksum: u32, rows: Vec<u8>) -> Result<(u32, Vec<u8>), String> {
         let detect = || if legacy_backup::is_old_chunk(&rows) { Layout::Old } else { Layout::Plain };
         let plain = match self.layout.get_or_insert_with(detect) {

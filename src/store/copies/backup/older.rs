@@ -1,5 +1,5 @@
-//! Converts a backup to an older, uncompressed format while it is sent, so that a member's disk never has to hold the
-//! decompressed values.
+//! Converts a backup to an older, uncompressed format while it is sent, so that a member's disk never has to
+//! hold the decompressed values.
 //!
 //! # Invariants
 //! One chunk is decompressed at a time, on a blocking thread, and only when the receiver asks for it.
@@ -43,8 +43,8 @@ async fn next_part(
     }
 }
 
-/// Splits a large block of converted bytes into smaller chunks for sending, because the receiver times out if a single chunk
-/// takes too long to arrive.
+/// Splits a large block of converted bytes into smaller chunks for sending, because the receiver times out if
+/// a single chunk takes too long to arrive.
 fn split(mut part: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(EXPANDED_MAX_BYTES))))
 }
@@ -60,8 +60,8 @@ impl Conversion {
         Self { format, decoder: BackupDecoder::default(), writer: None }
     }
 
-    /// Converts the backup's next part (header, chunk or trailer), and returns the resulting bytes, which may be empty. Returns
-    /// `None` if the decoder needs more input.
+    /// Converts the backup's next part (header, chunk or trailer), and returns the resulting bytes, which may
+    /// be empty. Returns `None` if the decoder needs more input.
     fn next_part(&mut self) -> io::Result<Option<Bytes>> {
         let Some(part) = self.decoder.next_part().map_err(io::Error::other)? else { return Ok(None) };
         if let Decoded::Header(header) = part {
@@ -78,7 +78,8 @@ impl Conversion {
     }
 }
 
-/// Writes a backup of `tables`, converts it to format 3 as for an older client, and appends the result to `out`.
+/// Writes a backup of `tables`, converts it to format 3 as for an older client, and appends the result to
+/// `out`.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write(
     tables: &crate::mvcc::tables::Tables,

@@ -1,7 +1,7 @@
 //! Writes a backup of the keys as they were at an earlier revision.
 //!
-//! Leases, users and roles have no history, so the backup has the current ones. If a key's lease has ended since that revision,
-//! the key is stored with that lease and a time to live of [`UNRECORDED_LEASE_TTL_S`].
+//! Leases, users and roles have no history, so the backup has the current ones. If a key's lease has ended
+//! since that revision, the key is stored with that lease and a time to live of [`UNRECORDED_LEASE_TTL_S`].
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -18,12 +18,13 @@ use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
 
-/// The time to live that a backup records for a lease whose real time to live is no longer known. This happens in a backup of an
-/// earlier revision, if the lease has ended since. After a restore, it gives a holder that is still running enough time to renew
-/// the lease.
+/// The time to live that a backup records for a lease whose real time to live is no longer known. This
+/// happens in a backup of an earlier revision, if the lease has ended since. After a restore, it gives a
+/// holder that is still running enough time to renew the lease.
 pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
-/// Writes a backup of the keys as they were at `revision`. It scans them twice, first to count them for the header.
+/// Writes a backup of the keys as they were at `revision`. It scans them twice, first to count them for the
+/// header.
 pub(super) fn write_at(
     tables: &Tables,
     origin: BackupOrigin,
@@ -49,8 +50,9 @@ pub(super) fn write_at(
     writer.finish()
 }
 
-/// Drops unused leases from `present`, the store's current leases, so that the backup has at most `max_count` leases. `kept`
-/// holds the IDs of the leases that the backup's keys use. Those count towards the limit, and are never dropped.
+/// Drops unused leases from `present`, the store's current leases, so that the backup has at most `max_count`
+/// leases. `kept` holds the IDs of the leases that the backup's keys use. Those count towards the limit, and
+/// are never dropped.
 fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_count: u64) {
     present.retain(|lease| {
         if (kept.len() as u64) < max_count {
@@ -60,8 +62,8 @@ fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_cou
     });
 }
 
-/// Calls `visit` for each key that existed at `revision`, in key order. The last argument is the time to live of the key's lease
-/// in seconds, or 0 without a lease.
+/// Calls `visit` for each key that existed at `revision`, in key order. The last argument is the time to live
+/// of the key's lease in seconds, or 0 without a lease.
 fn visit_keys(
     tables: &Tables,
     revision: Revision,

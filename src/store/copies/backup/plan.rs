@@ -19,7 +19,8 @@ pub struct BackupPlan {
     pub origin: BackupOrigin,
     /// The earlier revision to back up, or `None` for the newest one.
     pub revision: Option<Revision>,
-    /// Whether to compress keys and values. A value that the store already holds compressed stays compressed either way.
+    /// Whether to compress keys and values. A value that the store already holds compressed stays compressed
+    /// either way.
     pub compresses: bool,
 }
 
@@ -30,7 +31,8 @@ impl From<BackupOrigin> for BackupPlan {
 }
 
 impl BackupPlan {
-    /// Writes the backup: the keys that exist at the chosen revision, and the leases, users, roles and clients.
+    /// Writes the backup: the keys that exist at the chosen revision, and the leases, users, roles and
+    /// clients.
     pub(crate) fn write(
         self,
         tables: &Tables,

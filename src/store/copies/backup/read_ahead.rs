@@ -1,15 +1,17 @@
 //! Prefetches the values for a large backup with sequential reads instead of random ones.
 //!
-//! A backup is ordered by key, but the database stores values by revision, so each value would take a random read. Instead, this
-//! module lists a batch of keys and reads their rows in revision order. It writes the rows to a temporary file in runs, each
-//! sorted by key. Each run covers one range of revisions, so a key's revision tells which run holds its row. The backup then
-//! reads every run front to back.
+//! A backup is ordered by key, but the database stores values by revision, so each value would take a random
+//! read. Instead, this module lists a batch of keys and reads their rows in revision order. It writes the
+//! rows to a temporary file in runs, each sorted by key. Each run covers one range of revisions, so a key's
+//! revision tells which run holds its row. The backup then reads every run front to back.
 //!
 //! # Invariants
 //!
-//! - The prefetched rows are only a cache. A row that is missing there, or that fails its checksum, is read from the database.
-//!   So the backup's bytes do not depend on timing, and a corrupt temporary file never counts as a corrupt database.
-//! - Sorting pauses regularly, and the backup then sends some keys directly from the database, so that the receiver does not time out.
+//! - The prefetched rows are only a cache. A row that is missing there, or that fails its checksum, is read
+//!   from the database. So the backup's bytes do not depend on timing, and a corrupt temporary file never
+//!   counts as a corrupt database.
+//! - Sorting pauses regularly, and the backup then sends some keys directly from the database, so that the
+//!   receiver does not time out.
 //! - The temporary file is deleted before the disk gets too full for clients' writes.
 
 mod runs;
@@ -35,40 +37,41 @@ use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// How long the read-ahead sorts prefetched rows before it pauses to let the backup send data. Nothing is sent while it sorts,
-/// so a disconnected receiver can go unnoticed for this long.
+/// How long the read-ahead sorts prefetched rows before it pauses to let the backup send data. Nothing is
+/// sent while it sorts, so a disconnected receiver can go unnoticed for this long.
 const SORT_SLICE: Duration = Duration::from_secs(1);
 
-/// During each pause in the sorting of prefetched rows, the backup reads this many bytes directly from the database. That fills
-/// a chunk in any backup format, so each pause sends something to the receiver.
+/// During each pause in the sorting of prefetched rows, the backup reads this many bytes directly from the
+/// database. That fills a chunk in any backup format, so each pause sends something to the receiver.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
-/// The read-ahead lists the keys to prefetch in steps, each of which scans this many rows. The time limit `SORT_SLICE` is
-/// checked after each step.
+/// The read-ahead lists the keys to prefetch in steps, each of which scans this many rows. The time limit
+/// `SORT_SLICE` is checked after each step.
 const LIST_STEP_ROWS_COUNT: usize = 1024;
 
 /// The disk's free space is checked again each time the backup has written this many bytes.
 const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 
-/// The read-ahead needs this much free disk space in addition to what clients' writes need. It is more than the backup writes
-/// between two checks of the free space.
+/// The read-ahead needs this much free disk space in addition to what clients' writes need. It is more than
+/// the backup writes between two checks of the free space.
 const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The smallest useful read buffer for each sorted run in the temporary file. If memory allows only smaller buffers, the
-/// read-ahead is not used: reading the runs would cause as much random I/O as reading the database.
+/// The smallest useful read buffer for each sorted run in the temporary file. If memory allows only smaller
+/// buffers, the read-ahead is not used: reading the runs would cause as much random I/O as reading the
+/// database.
 const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
-/// The read-ahead is used only if the database file has at most this many bytes per key. Above that, values are long or far
-/// apart, and prefetching them saves no reads.
+/// The read-ahead is used only if the database file has at most this many bytes per key. Above that, values
+/// are long or far apart, and prefetching them saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 
-/// A run, which is a group of rows that is sorted in memory, takes 1/N of the read-ahead's memory, where N is this number. The
-/// remaining memory first holds the list of keys to prefetch, and later the buffers for reading the runs back from the temporary
-/// file.
+/// A run, which is a group of rows that is sorted in memory, takes 1/N of the read-ahead's memory, where N is
+/// this number. The remaining memory first holds the list of keys to prefetch, and later the buffers for
+/// reading the runs back from the temporary file.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
-/// Returns how many bytes of memory a backup's read-ahead should use, given the state's file size, key count and cache size.
-/// Returns `None` if a read-ahead would save no random reads.
+/// Returns how many bytes of memory a backup's read-ahead should use, given the state's file size, key count
+/// and cache size. Returns `None` if a read-ahead would save no random reads.
 pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
     let [least, most] = [0, AMPLE_BYTES].map(|limit| MemorySizes::within(limit).cache_bytes / 2);
     let memory_bytes = (cache_bytes / 2).clamp(least, most);
@@ -79,10 +82,12 @@ pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -
     is_worthwhile.then_some(memory_bytes)
 }
 
-/// Prefetches the values for one backup, one batch of keys at a time, and sorts them into key order in a temporary file.
+/// Prefetches the values for one backup, one batch of keys at a time, and sorts them into key order in a
+/// temporary file.
 pub(crate) struct ReadAhead {
     runs: Runs,
-    /// Returns whether the disk still has enough space for clients' writes if the backup takes the given number of further bytes.
+    /// Returns whether the disk still has enough space for clients' writes if the backup takes the given
+    /// number of further bytes.
     fits: Box<dyn Fn(u64) -> bool + Send>,
     memory_bytes: usize,
     slice: Duration,
@@ -93,14 +98,16 @@ pub(crate) struct ReadAhead {
     wanted: Vec<Wanted>,
     /// The position in the batch of the key that the backup needs next.
     next_rank: u32,
-    /// How many more bytes the backup reads directly from the state in the current pause of sorting. Sorting resumes at zero.
+    /// How many more bytes the backup reads directly from the state in the current pause of sorting. Sorting
+    /// resumes at zero.
     unsorted_left_bytes: usize,
     /// The bytes that the backup has written since the free space was checked.
     unchecked_bytes: usize,
 }
 
-/// A row to prefetch: the ID of the change that wrote it, and its key's position in the current batch of keys. The ID's fields
-/// are inlined, because a nested [`ChangeId`] would add padding that makes this struct 50% larger.
+/// A row to prefetch: the ID of the change that wrote it, and its key's position in the current batch of
+/// keys. The ID's fields are inlined, because a nested [`ChangeId`] would add padding that makes this struct
+/// 50% larger.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
     revision: Revision,
@@ -130,8 +137,9 @@ impl ReadAhead {
         }
     }
 
-    /// Returns the stored row of `key` if it was read ahead, or `None` if the caller must read it from the state. The row's
-    /// checksum is not verified yet. This call also does the prefetching, for up to `SORT_SLICE` at a time.
+    /// Returns the stored row of `key` if it was read ahead, or `None` if the caller must read it from the
+    /// state. The row's checksum is not verified yet. This call also does the prefetching, for up to
+    /// `SORT_SLICE` at a time.
     ///
     /// The caller must pass every key that exists at `revision`, in order, and stop after an error.
     pub(super) fn next(
@@ -163,8 +171,8 @@ impl ReadAhead {
         Ok(self.runs.take(live.changed, rank, self.batch_bytes())?.map(ValueRow::from))
     }
 
-    /// Records that the backup has written a row of `bytes` bytes. The count decides when sorting resumes, and when the free
-    /// disk space is checked.
+    /// Records that the backup has written a row of `bytes` bytes. The count decides when sorting resumes,
+    /// and when the free disk space is checked.
     pub(super) fn count_written(&mut self, bytes: usize) {
         self.unsorted_left_bytes = self.unsorted_left_bytes.saturating_sub(bytes);
         self.unchecked_bytes += bytes;

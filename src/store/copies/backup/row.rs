@@ -1,7 +1,9 @@
-//! The uncompressed encoding of one key and its value, as used in backups of formats 2 and 3 and in the chunks of a restore.
+//! The uncompressed encoding of one key and its value, as used in backups of formats 2 and 3 and in the
+//! chunks of a restore.
 //!
-//! A row has these fields, with little-endian numbers: key length (u32), key, create revision (u64), mod revision (u64), version
-//! (u64), lease ID (u64), the lease's time to live in seconds (u64), value length (u32), value.
+//! A row has these fields, with little-endian numbers: key length (u32), key, create revision (u64), mod
+//! revision (u64), version (u64), lease ID (u64), the lease's time to live in seconds (u64), value length
+//! (u32), value.
 
 use aspen_model::{Request, Revision, limits};
 
@@ -20,8 +22,8 @@ const _: () = assert!(
         <= limits::ENTRY_MAX_BYTES
 );
 
-/// The size limits on the key and the value of a restored row. They must never change, because they decide whether a request
-/// that is already in the log is accepted or refused.
+/// The size limits on the key and the value of a restored row. They must never change, because they decide
+/// whether a request that is already in the log is accepted or refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowLimits {
     key_max_bytes: usize,
@@ -95,7 +97,8 @@ impl<'c> BackupRow<'c> {
         Ok(Self { key, create_revision, mod_revision, version, lease, lease_ttl_s, value })
     }
 
-    /// Checks that this row is valid in a backup of `revision` and within the size limits `most`, and that its key sorts after `last`.
+    /// Checks that this row is valid in a backup of `revision` and within the size limits `most`, and that
+    /// its key sorts after `last`.
     pub(super) fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
         let key = self.key.escape_ascii();
         if self.key.is_empty() || self.key.len() > most.key_max_bytes {
@@ -130,14 +133,14 @@ pub(crate) fn take_row<'c>(rows: &mut &'c [u8]) -> Result<BackupRow<'c>, String>
     BackupRow::take(rows)
 }
 
-/// Iterates over the rows of a [`super::Decoded::Chunk`]. It reports no errors and stops at a malformed row, because the decoder
-/// has already checked the chunk.
+/// Iterates over the rows of a [`super::Decoded::Chunk`]. It reports no errors and stops at a malformed row,
+/// because the decoder has already checked the chunk.
 pub fn rows_of(mut rows: &[u8]) -> impl Iterator<Item = BackupRow<'_>> {
     std::iter::from_fn(move || BackupRow::take(&mut rows).ok())
 }
 
-/// Decodes and validates the rows of one backup chunk. Their keys must ascend and come after `last`. No row may be newer than
-/// the backup's `revision`, or exceed the size limits `most`.
+/// Decodes and validates the rows of one backup chunk. Their keys must ascend and come after `last`. No row
+/// may be newer than the backup's `revision`, or exceed the size limits `most`.
 pub(crate) fn take_rows<'c>(
     mut rows: &'c [u8],
     last: &[u8],

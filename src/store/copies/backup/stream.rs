@@ -15,15 +15,16 @@ pub struct GrowingBackup {
     temporary: TemporaryFile,
 }
 
-/// Sets up a backup that can be read while `writer` is still writing it to `temporary`. Returns the writing side and the reading side.
+/// Sets up a backup that can be read while `writer` is still writing it to `temporary`. Returns the writing
+/// side and the reading side.
 pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (GrowingWriter<W>, GrowingBackup) {
     let (published, file) = GrowingFile::begin(temporary.reader(), writer);
     (published, GrowingBackup { file, temporary })
 }
 
 impl GrowingBackup {
-    /// Streams the backup's bytes in order, and reads each chunk only when it is asked for. The stream ends with an error if
-    /// writing the backup failed.
+    /// Streams the backup's bytes in order, and reads each chunk only when it is asked for. The stream ends
+    /// with an error if writing the backup failed.
     pub fn stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let Self { file, temporary } = self;
         file.chunks_from(0).inspect_err(move |error| {

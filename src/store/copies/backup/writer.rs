@@ -1,5 +1,5 @@
-//! Writes a backup key by key: to a file, or as the chunks of a restore. It validates the rows as the decoder does, to avoid
-//! writing a backup that the decoder would refuse.
+//! Writes a backup key by key: to a file, or as the chunks of a restore. It validates the rows as the decoder
+//! does, to avoid writing a backup that the decoder would refuse.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -55,7 +55,8 @@ impl Rows {
     }
 }
 
-/// Writes the keys of a state as a backup of format 4. Values that are stored compressed are copied without being decompressed.
+/// Writes the keys of a state as a backup of format 4. Values that are stored compressed are copied without
+/// being decompressed.
 pub(super) struct StateWriter<W> {
     chunks: CompressedChunks<W>,
     rows: Rows,
@@ -82,7 +83,8 @@ impl<W: Write> StateWriter<W> {
         })
     }
 
-    /// Adds a key to the backup, with its value from the read-ahead or else from `tables`. Keys must be added in ascending order.
+    /// Adds a key to the backup, with its value from the read-ahead or else from `tables`. Keys must be added
+    /// in ascending order.
     pub(super) fn push(
         &mut self,
         tables: &Tables,
@@ -112,9 +114,9 @@ impl<W: Write> StateWriter<W> {
         self.chunks.push(&row, value.form)
     }
 
-    /// Takes a key's row from the read-ahead, which prefetches rows through a temporary file. Returns `None` if the row was not
-    /// prefetched. An error in reading the database is returned, and ends the backup. Any other error only turns the read-ahead
-    /// off.
+    /// Takes a key's row from the read-ahead, which prefetches rows through a temporary file. Returns `None`
+    /// if the row was not prefetched. An error in reading the database is returned, and ends the backup. Any
+    /// other error only turns the read-ahead off.
     fn read_ahead(
         &mut self,
         tables: &Tables,
@@ -164,8 +166,8 @@ impl<W: Write> BackupWriter<W> {
         Self::begin_as(out, PLAIN_VERSION, header, catalog)
     }
 
-    /// Like [`Self::begin`], but for any of the uncompressed formats, 1 to 3. Format 1 is written with the row layout of release
-    /// 0.1.1.
+    /// Like [`Self::begin`], but for any of the uncompressed formats, 1 to 3. Format 1 is written with the
+    /// row layout of release 0.1.1.
     pub(super) fn begin_as(
         out: W,
         format: u32,
@@ -180,7 +182,8 @@ impl<W: Write> BackupWriter<W> {
     /// Adds a key, which must sort after the previous one.
     ///
     /// # Errors
-    /// The I/O errors of the underlying writer, and `InvalidData` if the row is out of order, invalid or too large.
+    /// The I/O errors of the underlying writer, and `InvalidData` if the row is out of order, invalid or too
+    /// large.
     pub fn push(&mut self, row: &BackupRow<'_>) -> io::Result<()> {
         self.rows.add(row).map_err(invalid)?;
         self.chunks.push(row.bytes(), |chunk| row.encode(chunk))
@@ -195,7 +198,8 @@ impl<W: Write> BackupWriter<W> {
     ///
     /// # Errors
     ///
-    /// The I/O errors of the underlying writer, and `InvalidData` if the number of keys written differs from the number in the header.
+    /// The I/O errors of the underlying writer, and `InvalidData` if the number of keys written differs from
+    /// the number in the header.
     pub fn finish(&mut self) -> io::Result<()> {
         let (declared, count) = (self.declared_keys, self.rows.count);
         if declared != count {
@@ -218,13 +222,14 @@ pub struct ChunkSteps {
 }
 
 impl ChunkSteps {
-    /// Creates the builder for the restore `id`. `revision` is the revision at which the keys were read, so no key may be newer.
+    /// Creates the builder for the restore `id`. `revision` is the revision at which the keys were read, so
+    /// no key may be newer.
     pub fn new(id: RestoreId, revision: Revision) -> Self {
         Self { id, rows: Rows::at(revision), chunk: Vec::new(), totals: Totals::default() }
     }
 
-    /// Adds a key, which must sort after the previous one. If the key does not fit into the current chunk, that chunk is
-    /// returned as a restore step, and the key begins the next chunk.
+    /// Adds a key, which must sort after the previous one. If the key does not fit into the current chunk,
+    /// that chunk is returned as a restore step, and the key begins the next chunk.
     ///
     /// # Errors
     /// A message, if the row is out of order, invalid or too large.
@@ -235,7 +240,8 @@ impl ChunkSteps {
         Ok(full)
     }
 
-    /// Returns the last two steps of the restore: the chunk with the remaining keys, if there are any, and the commit.
+    /// Returns the last two steps of the restore: the chunk with the remaining keys, if there are any, and
+    /// the commit.
     pub fn finish(mut self) -> (Option<RestoreStep>, RestoreStep) {
         let last = self.take();
         let Totals { chunks, checksum, .. } = self.totals;

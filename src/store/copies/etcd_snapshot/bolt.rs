@@ -1,7 +1,8 @@
 //! The file format of bbolt, etcd's database: B+ trees in pages of one size. Numbers are little-endian.
 //!
-//! Pages 0 and 1 each hold a [`Meta`]. It names the root of the tree of buckets, whose values name the roots of the
-//! buckets' own trees. A node of a tree takes one page, or several in a row. This leaf has the key `k` with the value `vv`:
+//! Pages 0 and 1 each hold a [`Meta`]. It names the root of the tree of buckets, whose values name the roots
+//! of the buckets' own trees. A node of a tree takes one page, or several in a row. This leaf has the key `k`
+//! with the value `vv`:
 //!
 //! ```text
 //! 03 00 00 00 00 00 00 00   number of its first page
@@ -12,8 +13,9 @@
 //! 6b 76 76                  key and value
 //! ```
 //!
-//! An element of a branch has the distance (u32), the key's length (u32) and the page of a child (u64). A bucket's value
-//! has its root page (u64) and a counter (u64). If that page is 0, the bucket's only leaf follows in the value.
+//! An element of a branch has the distance (u32), the key's length (u32) and the page of a child (u64). A
+//! bucket's value has its root page (u64) and a counter (u64). If that page is 0, the bucket's only leaf
+//! follows in the value.
 
 pub(super) mod reader;
 pub(super) mod writer;
@@ -72,7 +74,8 @@ pub(super) struct Meta {
     freelist: u64,
     /// The number of pages in use.
     pages: u64,
-    /// The ID of the transaction that wrote this page. Of two valid meta pages, the one with the higher ID is used.
+    /// The ID of the transaction that wrote this page. Of two valid meta pages, the one with the higher ID is
+    /// used.
     transaction: u64,
 }
 
@@ -110,7 +113,8 @@ impl Meta {
         })
     }
 
-    /// Computes a meta page's checksum and writes it into `page`, which must be at least [`Self::BYTES`] long.
+    /// Computes a meta page's checksum and writes it into `page`, which must be at least [`Self::BYTES`]
+    /// long.
     pub(super) fn set_checksum(page: &mut [u8]) {
         let (fields, checksum) = page[HEADER_BYTES..Self::BYTES].split_at_mut(56);
         checksum.copy_from_slice(&fnv1a(fields).to_le_bytes());

@@ -19,8 +19,8 @@ pub(super) const ROLES: &[u8] = b"authRoles";
 pub(super) const EMPTY: [&[u8]; 4] = [b"alarm", b"cluster", b"members", b"members_removed"];
 
 pub(super) const META: &[u8] = b"meta";
-/// The key under which etcd stores its applied log index. Every etcd server writes it, and so does `etcdutl snapshot restore`.
-/// Aspen never writes it.
+/// The key under which etcd stores its applied log index. Every etcd server writes it, and so does
+/// `etcdutl snapshot restore`. Aspen never writes it.
 pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
@@ -30,18 +30,18 @@ pub(super) const AUTH: &[u8] = b"auth";
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
-// The bucket for data that only Aspen reads. Users keep exported snapshots, so the names of this bucket and its two keys must
-// stay stable.
+// The bucket for data that only Aspen reads. Users keep exported snapshots, so the names of this bucket and
+// its two keys must stay stable.
 pub(super) const ASPEN: &[u8] = b"aspen";
-/// The key under which the `aspen` bucket stores a `BackupCatalog` with Aspen's clients, the user `root`, and whether
-/// authentication was on. An export may write a different `root` user and authentication flag to etcd's own buckets, so this row
-/// keeps the originals.
+/// The key under which the `aspen` bucket stores a `BackupCatalog` with Aspen's clients, the user `root`, and
+/// whether authentication was on. An export may write a different `root` user and authentication flag to
+/// etcd's own buckets, so this row keeps the originals.
 pub(super) const ASPEN_ACCESS: &[u8] = b"access";
 /// The key of a postcard-encoded `BackupOrigin`, which says where and when the snapshot was exported.
 pub(super) const ASPEN_ORIGIN: &[u8] = b"origin";
 
-/// A lease as etcd stores it. etcd's third field, the remaining time at the last lease checkpoint, is left out, because a
-/// restored lease gets its full time to live.
+/// A lease as etcd stores it. etcd's third field, the remaining time at the last lease checkpoint, is left
+/// out, because a restored lease gets its full time to live.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]
@@ -50,8 +50,9 @@ pub(super) struct Lease {
     pub(super) ttl_s: i64,
 }
 
-/// The key of a row in etcd's `key` bucket, which has one row per change. It is encoded as the revision, `_`, the change's
-/// number within that revision, and a final `t` if the change is a deletion. Both numbers are big-endian u64.
+/// The key of a row in etcd's `key` bucket, which has one row per change. It is encoded as the revision, `_`,
+/// the change's number within that revision, and a final `t` if the change is a deletion. Both numbers are
+/// big-endian u64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChangeKey {
     pub(super) revision: Revision,

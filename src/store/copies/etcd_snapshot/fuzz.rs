@@ -1,5 +1,5 @@
-//! Helpers for the fuzz target of etcd snapshots: they convert a snapshot to a backup, export a snapshot, and correct the
-//! checksums of a fuzzed one.
+//! Helpers for the fuzz target of etcd snapshots: they convert a snapshot to a backup, export a snapshot, and
+//! correct the checksums of a fuzzed one.
 
 use std::io::Cursor;
 
@@ -15,7 +15,8 @@ use crate::mvcc::tables::Tables;
 /// The page size of the fuzzer's snapshots. It is small, so that even small files have deep trees.
 const PAGE_BYTES: usize = 512;
 
-/// Converts an etcd snapshot in memory. Returns the bytes of the resulting Aspen backup, and the conversion's outcome.
+/// Converts an etcd snapshot in memory. Returns the bytes of the resulting Aspen backup, and the conversion's
+/// outcome.
 pub(crate) fn convert(snapshot: &[u8]) -> Result<(Vec<u8>, Converted), ReadError> {
     let mut backup = Vec::new();
     let converted =
@@ -41,7 +42,8 @@ pub(super) fn with_checksum(mut database: Vec<u8>) -> Vec<u8> {
 pub(crate) fn mend(input: &[u8]) -> Vec<u8> {
     let mut database = input[..input.len().saturating_sub(CHECKSUM_BYTES)].to_vec();
     database.resize(database.len().next_multiple_of(PAGE_BYTES), 0);
-    // Correct the checksums of both meta pages. This assumes that the input has the same page size as the fuzzer's seeds.
+    // Correct the checksums of both meta pages. This assumes that the input has the same page size as the
+    // fuzzer's seeds.
     database.chunks_mut(PAGE_BYTES).take(2).for_each(Meta::set_checksum);
     with_checksum(database)
 }

@@ -1,8 +1,8 @@
-//! An index that finds the newest row of each key in an etcd snapshot, in key order. Converting the snapshot to an Aspen backup
-//! needs it, because etcd sorts its rows by revision, while a backup sorts them by key.
+//! An index that finds the newest row of each key in an etcd snapshot, in key order. Converting the snapshot
+//! to an Aspen backup needs it, because etcd sorts its rows by revision, while a backup sorts them by key.
 //!
-//! The index is a redb database in a temporary file, because even the keys without their values may not fit into memory. Its one
-//! transaction is never committed.
+//! The index is a redb database in a temporary file, because even the keys without their values may not fit
+//! into memory. Its one transaction is never committed.
 
 use std::io;
 
@@ -44,7 +44,8 @@ impl Index<'_> {
         self.0.len().map_err(failed)
     }
 
-    /// Calls `visit` for each key in sorted order, with the location and the checksum of the key's newest row in the snapshot.
+    /// Calls `visit` for each key in sorted order, with the location and the checksum of the key's newest row
+    /// in the snapshot.
     pub(super) fn for_each(
         &self,
         mut visit: impl FnMut(Span, u32) -> Result<(), ReadError>,

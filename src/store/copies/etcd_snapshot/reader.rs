@@ -1,6 +1,8 @@
-//! Converts an etcd snapshot into an Aspen backup, which gets the newest revision of each key, the leases, the users and the roles.
+//! Converts an etcd snapshot into an Aspen backup, which gets the newest revision of each key, the leases,
+//! the users and the roles.
 //!
-//! The conversion reads the file three times: to verify the checksum, to index the keys, and to copy them in key order.
+//! The conversion reads the file three times: to verify the checksum, to index the keys, and to copy them in
+//! key order.
 //!
 //! # Invariants
 //!
@@ -35,14 +37,15 @@ pub const START_BYTES: usize = HEADER_BYTES + MAGIC.len();
 /// The length of the SHA-256 at the end.
 pub(super) const CHECKSUM_BYTES: usize = 32;
 
-/// etcd's tools assume that a file ends with a checksum if its length modulo this number equals `CHECKSUM_BYTES`.
+/// etcd's tools assume that a file ends with a checksum if its length modulo this number equals
+/// `CHECKSUM_BYTES`.
 const SECTOR_BYTES: u64 = 512;
 
 /// Bytes that are hashed at a time.
 const READ_BYTES: u64 = 256 * 1024;
 
-/// The size limit for each of etcd's lease, user and role buckets. These buckets are read into memory, and an Aspen backup could
-/// not hold a larger one.
+/// The size limit for each of etcd's lease, user and role buckets. These buckets are read into memory, and an
+/// Aspen backup could not hold a larger one.
 const BUCKET_MAX_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The outcome of converting an etcd snapshot into a backup.
@@ -59,8 +62,9 @@ pub fn is_snapshot(start: &[u8]) -> bool {
     start.get(HEADER_BYTES..).is_some_and(|meta| meta.starts_with(&MAGIC))
 }
 
-/// Verifies the whole etcd snapshot in `file`, and writes it to `out` as an Aspen backup. `scratch` is an empty file that will
-/// hold a temporary index of the keys. `progress` is called with the percentage that is done.
+/// Verifies the whole etcd snapshot in `file`, and writes it to `out` as an Aspen backup. `scratch` is an
+/// empty file that will hold a temporary index of the keys. `progress` is called with the percentage that is
+/// done.
 ///
 /// # Errors
 ///
@@ -132,8 +136,8 @@ fn verify(
     if hash.finalize()[..] == stored { Ok(()) } else { Err(ReadError::Checksum) }
 }
 
-/// Returns the overall progress in percent of a conversion, which reads the snapshot in three passes. `pass` counts from 0, and
-/// `done` of `total` is the progress within that pass.
+/// Returns the overall progress in percent of a conversion, which reads the snapshot in three passes. `pass`
+/// counts from 0, and `done` of `total` is the progress within that pass.
 fn percent(pass: u64, done: u64, total: u64) -> u64 {
     (100 * pass + done.saturating_mul(100) / total.max(1)) / 3
 }
@@ -156,8 +160,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
             auth_enabled: self.get(buckets::AUTH, buckets::AUTH_ENABLED)?.is_some_and(|flag| *flag == [1]),
         };
         catalog.roles.iter_mut().for_each(|role| self.tidy_permissions(role));
-        // Ignore the `aspen` bucket if etcd has used this file, which the presence of `CONSISTENT_INDEX` shows. etcd never
-        // updates that bucket, so it could still list a client that has been revoked.
+        // Ignore the `aspen` bucket if etcd has used this file, which the presence of `CONSISTENT_INDEX`
+        // shows. etcd never updates that bucket, so it could still list a client that has been revoked.
         if self.get(buckets::META, buckets::CONSISTENT_INDEX)?.is_some() {
             return Ok((catalog, None));
         }
@@ -171,14 +175,15 @@ impl<R: Read + Seek> Conversion<'_, R> {
         catalog.users.retain(|user| user.name != ROOT);
         catalog.users.extend(root);
         catalog.users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-        // An Aspen cluster exported this snapshot, and may have accepted more writes since. So clear `keeps_revisions`: a
-        // restore that continued from the snapshot's revision would reuse the revisions of those writes.
+        // An Aspen cluster exported this snapshot, and may have accepted more writes since. So clear
+        // `keeps_revisions`: a restore that continued from the snapshot's revision would reuse the revisions
+        // of those writes.
         Ok((BackupCatalog { keeps_revisions: false, clients, auth_enabled, ..catalog }, Some(origin)))
     }
 
-    /// Removes the role's permissions that have an empty key or an empty range, adds a warning if there were any, and sorts the
-    /// rest. Such permissions grant nothing in etcd. But Aspen would refuse an empty range, and would take an empty key to mean
-    /// the smallest key.
+    /// Removes the role's permissions that have an empty key or an empty range, adds a warning if there were
+    /// any, and sorts the rest. Such permissions grant nothing in etcd. But Aspen would refuse an empty
+    /// range, and would take an empty key to mean the smallest key.
     fn tidy_permissions(&mut self, role: &mut Role) {
         let permissions = &mut role.key_permission;
         let before = permissions.len();
@@ -202,8 +207,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
         Ok(compacted)
     }
 
-    /// Reads all changes in the snapshot in revision order, so that `index` ends up with the newest row of each key that still
-    /// exists. Returns the last revision.
+    /// Reads all changes in the snapshot in revision order, so that `index` ends up with the newest row of
+    /// each key that still exists. Returns the last revision.
     fn index_keys(&mut self, index: &mut Index<'_>) -> Result<Revision, ReadError> {
         let Some(mut changes) = self.database.bucket(buckets::KEY)? else {
             return Err(ReadError::corrupt("it is a bbolt database, but has no bucket of keys"));
@@ -309,7 +314,8 @@ fn convert_lease(Lease { id, ttl_s }: Lease) -> BackupLease {
 }
 
 fn convert_user(mut user: User) -> User {
-    // etcd refuses password logins of a user with the option `no_password`, even if a password is stored. So the password is dropped.
+    // etcd refuses password logins of a user with the option `no_password`, even if a password is stored. So
+    // the password is dropped.
     if user.options.is_some_and(|options| options.no_password) {
         user.password.clear();
     }
@@ -326,8 +332,8 @@ fn invalid_row(bucket: &[u8]) -> ReadError {
     ReadError::corrupt(format!("its bucket {} has an invalid row", bucket.escape_ascii()))
 }
 
-/// Converts an error of the backup's writer. `InvalidData` means that the snapshot has a row that Aspen cannot hold, and
-/// anything else is an I/O failure.
+/// Converts an error of the backup's writer. `InvalidData` means that the snapshot has a row that Aspen
+/// cannot hold, and anything else is an I/O failure.
 fn not_written(error: io::Error) -> ReadError {
     match error.kind() {
         io::ErrorKind::InvalidData => ReadError::Unfit { reason: error.to_string() },

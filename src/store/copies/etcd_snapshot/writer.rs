@@ -1,6 +1,8 @@
-//! Exports Aspen's state as an etcd database: the keys with their history, the leases, the users and the roles.
+//! Exports Aspen's state as an etcd database: the keys with their history, the leases, the users and the
+//! roles.
 //!
-//! The history is included so that a watch that was open on Aspen can resume on etcd. The caller appends the checksum.
+//! The history is included so that a watch that was open on Aspen can resume on etcd. The caller appends the
+//! checksum.
 
 use std::io::{self, Write};
 
@@ -19,7 +21,8 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 use crate::mvcc::{auth, leases, read};
 
-/// The page size of exported databases. bbolt reads the page size from the file, so this size works on every machine.
+/// The page size of exported databases. bbolt reads the page size from the file, so this size works on every
+/// machine.
 const PAGE_BYTES: u32 = 4096;
 
 /// Exports the state as an etcd snapshot. The fields are the export's inputs that do not come from the state.
@@ -27,9 +30,9 @@ const PAGE_BYTES: u32 = 4096;
 pub struct Export {
     /// Where and when the snapshot is made.
     pub origin: BackupOrigin,
-    /// The bcrypt hash of a password for etcd's `root` user. It is set if this node restricts access by some means other than
-    /// user accounts, because etcd has no such means. If it is set and user authentication is off in the state, the export turns
-    /// authentication on and gives `root` this password.
+    /// The bcrypt hash of a password for etcd's `root` user. It is set if this node restricts access by some
+    /// means other than user accounts, because etcd has no such means. If it is set and user authentication
+    /// is off in the state, the export turns authentication on and gives `root` this password.
     pub root_password: Option<Bytes>,
 }
 
@@ -39,8 +42,8 @@ impl Export {
         Ok(self.write_pages(tables, PAGE_BYTES, io::sink())?.database_bytes())
     }
 
-    /// Writes the exported database to `out`. It reads the state twice, because the meta pages at the start of the file depend
-    /// on all later pages.
+    /// Writes the exported database to `out`. It reads the state twice, because the meta pages at the start
+    /// of the file depend on all later pages.
     pub(crate) fn write(&self, tables: &Tables, out: impl Write) -> io::Result<()> {
         self.write_with(tables, PAGE_BYTES, out)
     }
@@ -79,8 +82,8 @@ impl Export {
         database.finish()
     }
 
-    /// Fills the `aspen` bucket with the data that `aspen restore` needs and that etcd's own buckets cannot hold: the clients,
-    /// the original `root` user and authentication flag, and the snapshot's origin.
+    /// Fills the `aspen` bucket with the data that `aspen restore` needs and that etcd's own buckets cannot
+    /// hold: the clients, the original `root` user and authentication flag, and the snapshot's origin.
     fn write_own(&self, catalog: &BackupCatalog, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
         let access = BackupCatalog {
             users: catalog.users.iter().filter(|user| user.name == ROOT).cloned().collect(),
@@ -111,9 +114,9 @@ fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Re
     Ok(())
 }
 
-/// Adds a placeholder row with an empty key at revision `current`, if the last change has a lower revision. `etcdutl snapshot
-/// restore --bump-revision` needs this row, because it computes the new revision from that of the last row. That command adds
-/// such a placeholder itself too.
+/// Adds a placeholder row with an empty key at revision `current`, if the last change has a lower revision.
+/// `etcdutl snapshot restore --bump-revision` needs this row, because it computes the new revision from that
+/// of the last row. That command adds such a placeholder itself too.
 fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
     if last_change >= current {
         return Ok(());
@@ -121,9 +124,10 @@ fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl
     tree.put(&ChangeKey { revision: current, sub: 0, is_deletion: false }.encode(), &[])
 }
 
-/// Writes the compacted revision to etcd's `meta` bucket. If the last change is older than the state's current revision, the
-/// current revision is written as the compacted one instead. That loses the history, but keeps etcd from starting at a lower
-/// revision: etcd starts at the compacted revision or at that of its last change, whichever is higher.
+/// Writes the compacted revision to etcd's `meta` bucket. If the last change is older than the state's
+/// current revision, the current revision is written as the compacted one instead. That loses the history,
+/// but keeps etcd from starting at a lower revision: etcd starts at the compacted revision or at that of its
+/// last change, whichever is higher.
 fn write_compaction(
     revisions: Revisions,
     last_change: Revision,
@@ -143,8 +147,8 @@ fn write_leases(tables: &Tables, tree: &mut Tree<'_, impl Write>) -> io::Result<
         let (key, sealed) = row?;
         let (leases::Lease { ttl_s, is_ending }, _) =
             encoding::verify_and_decode(Table::Leases, &key, &sealed)?;
-        // A revoked lease that still has keys is exported with a TTL of one second. Without the lease, those keys would never
-        // expire in etcd.
+        // A revoked lease that still has keys is exported with a TTL of one second. Without the lease, those
+        // keys would never expire in etcd.
         let ttl_s = if is_ending { 1 } else { ttl_s.cast_signed() };
         tree.put(&key, &Lease { id: leases::lease_id(&key)?, ttl_s }.encode_to_vec())
     })
@@ -167,8 +171,8 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     database.bucket(buckets::USERS, |tree| {
         users.into_iter().try_for_each(|user| {
-            // Set etcd's `no_password` option for a user whose password is empty. Aspen refuses password logins for such a user,
-            // but etcd refuses them based on this option.
+            // Set etcd's `no_password` option for a user whose password is empty. Aspen refuses password
+            // logins for such a user, but etcd refuses them based on this option.
             let options = Some(UserAddOptions { no_password: user.password.is_empty() });
             tree.put(&user.name.clone(), &User { options, ..user }.encode_to_vec())
         })
@@ -176,8 +180,8 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     roles.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     database.bucket(buckets::ROLES, |tree| {
         roles.into_iter().try_for_each(|Role { name, mut key_permission }| {
-            // In Aspen, a permission's empty key means the smallest key. In etcd it does not, so the smallest key is written
-            // explicitly.
+            // In Aspen, a permission's empty key means the smallest key. In etcd it does not, so the smallest
+            // key is written explicitly.
             key_permission.iter_mut().for_each(|permission| permission.key = permission.range().key);
             tree.put(&name.clone(), &Role { name, key_permission }.encode_to_vec())
         })

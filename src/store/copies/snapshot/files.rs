@@ -1,14 +1,15 @@
 //! The snapshot directory, which holds temporary files and at most one current snapshot.
 //!
-//! A snapshot is written under a temporary name, synced, and renamed. It must never have its final name before it is complete.
-//! After the rename, older snapshots are unlinked, but one that is being sent stays readable through its open file.
+//! A snapshot is written under a temporary name, synced, and renamed. It must never have its final name
+//! before it is complete. After the rename, older snapshots are unlinked, but one that is being sent stays
+//! readable through its open file.
 //!
-//! At most one partly received snapshot file is kept. It is removed when a transfer of another snapshot begins, or when a
-//! snapshot exists that covers at least as many log entries.
+//! At most one partly received snapshot file is kept. It is removed when a transfer of another snapshot
+//! begins, or when a snapshot exists that covers at least as many log entries.
 //!
-//! A durable checkpoint (the state database as last synced to disk) can serve as Raft's snapshot, without any file here. Raft
-//! still purges the log up to that checkpoint. A snapshot file is then written only when another member needs one, and is sent
-//! while it is still being written.
+//! A durable checkpoint (the state database as last synced to disk) can serve as Raft's snapshot, without any
+//! file here. Raft still purges the log up to that checkpoint. A snapshot file is then written only when
+//! another member needs one, and is sent while it is still being written.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -38,11 +39,11 @@ pub(crate) struct SnapshotDir {
     path: PathBuf,
     /// The current snapshot. The lock is never held during I/O, because async tasks take it.
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
-    /// The metadata of the last durable checkpoint of the state that served as Raft's snapshot in place of a snapshot file. Any
-    /// snapshot in `current` is at least as new as this checkpoint.
+    /// The metadata of the last durable checkpoint of the state that served as Raft's snapshot in place of a
+    /// snapshot file. Any snapshot in `current` is at least as new as this checkpoint.
     checkpoint: Mutex<Option<SnapshotMeta>>,
-    /// The snapshot whose file is being written, if any. It is a copy of a durable checkpoint of the state database, and can
-    /// already be sent to peers.
+    /// The snapshot whose file is being written, if any. It is a copy of a durable checkpoint of the state
+    /// database, and can already be sent to peers.
     growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
     /// Held while the current snapshot is replaced.
     keeping: Mutex<()>,
@@ -50,13 +51,13 @@ pub(crate) struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Opens the snapshot directory, creating it if necessary. Removes leftover temporary files, and makes the newest readable
-    /// snapshot the current one.
+    /// Opens the snapshot directory, creating it if necessary. Removes leftover temporary files, and makes
+    /// the newest readable snapshot the current one.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Self, StorageError> {
         let io = |action| StorageError::io(action, &path);
         disk.create_dir_all(&path).map_err(io("create the snapshot directory"))?;
-        // Sync the directory before listing it. Otherwise a snapshot whose rename is not durable yet could be found now, and be
-        // gone after a power cut.
+        // Sync the directory before listing it. Otherwise a snapshot whose rename is not durable yet could be
+        // found now, and be gone after a power cut.
         disk.sync_dir(&path).map_err(io("sync the snapshot directory"))?;
         let mut finished = Vec::new();
         for file in disk.list(&path).map_err(io("list the snapshot directory"))? {
@@ -77,8 +78,8 @@ impl SnapshotDir {
                     current = Some(snapshot);
                     break;
                 }
-                // A corrupt snapshot does not prevent the start. The log and the state do not need it, and the next snapshot
-                // replaces it.
+                // A corrupt snapshot does not prevent the start. The log and the state do not need it, and
+                // the next snapshot replaces it.
                 Err(error) => warn!(file = %file.display(), %error, "ignoring a corrupt snapshot"),
             }
         }
@@ -98,8 +99,8 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// Returns the snapshot that Raft should use. That may be a checkpoint of the state database, which `keep_checkpoint`
-    /// records in place of a file. In order of preference, it returns:
+    /// Returns the snapshot that Raft should use. That may be a checkpoint of the state database, which
+    /// `keep_checkpoint` records in place of a file. In order of preference, it returns:
     ///
     /// - the current snapshot file;
     /// - the snapshot file that is being written, if it is at least as new as the recorded checkpoint;
@@ -113,8 +114,8 @@ impl SnapshotDir {
         })
     }
 
-    /// Runs `write`, which finishes writing the snapshot in `file`. While it runs, the incomplete snapshot is available for
-    /// sending to peers. `write` must not panic.
+    /// Runs `write`, which finishes writing the snapshot in `file`. While it runs, the incomplete snapshot is
+    /// available for sending to peers. `write` must not panic.
     pub(crate) fn while_growing<T>(
         &self,
         meta: SnapshotMeta,
@@ -132,9 +133,9 @@ impl SnapshotDir {
         self.growing.subscribe().wait_for(Option::is_some).await.expect("this directory holds the sender");
     }
 
-    /// Records a durable checkpoint of the state as Raft's snapshot, and removes the current snapshot file. Does nothing if that
-    /// file is at least as new as the checkpoint. Returns Raft's snapshot after the call, which is either the checkpoint or the
-    /// file.
+    /// Records a durable checkpoint of the state as Raft's snapshot, and removes the current snapshot file.
+    /// Does nothing if that file is at least as new as the checkpoint. Returns Raft's snapshot after the
+    /// call, which is either the checkpoint or the file.
     pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
         let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
@@ -157,14 +158,15 @@ impl SnapshotDir {
         self.path.join(file_name(meta))
     }
 
-    /// Returns an unused path for a temporary file. Any file left at that path is removed when the node next starts.
+    /// Returns an unused path for a temporary file. Any file left at that path is removed when the node next
+    /// starts.
     fn temporary_path(&self) -> PathBuf {
         // The padding makes the names sort by age.
         self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
     }
 
-    /// Returns a `SpillArea` in this directory. A large write uses it to move its changes from memory to a temporary file once
-    /// they exceed `threshold_bytes`.
+    /// Returns a `SpillArea` in this directory. A large write uses it to move its changes from memory to a
+    /// temporary file once they exceed `threshold_bytes`.
     pub(crate) fn spill_area(self: &Arc<Self>, threshold_bytes: usize) -> SpillArea {
         let dir = self.clone();
         SpillArea {
@@ -174,15 +176,16 @@ impl SnapshotDir {
         }
     }
 
-    /// Creates an empty temporary file. Dropping it deletes the file, unless that has become the current snapshot.
+    /// Creates an empty temporary file. Dropping it deletes the file, unless that has become the current
+    /// snapshot.
     pub(crate) fn create_temporary(&self) -> io::Result<TemporaryFile> {
         let path = self.temporary_path();
         let file = self.disk.create(&path)?;
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: false, turn: None })
     }
 
-    /// Waits until no other incoming snapshot transfer is in progress. The returned guard allows its holder to change the files
-    /// of partly received snapshots.
+    /// Waits until no other incoming snapshot transfer is in progress. The returned guard allows its holder
+    /// to change the files of partly received snapshots.
     pub(super) async fn turn(&self) -> Turn {
         self.transfers.take().await
     }
@@ -192,15 +195,16 @@ impl SnapshotDir {
         self.transfers.receiving()
     }
 
-    /// Opens the partly received file of the snapshot `id`, or creates an empty one. Partial files of other snapshots are removed.
+    /// Opens the partly received file of the snapshot `id`, or creates an empty one. Partial files of other
+    /// snapshots are removed.
     pub(super) fn open_partial(&self, id: SnapshotId, turn: Turn) -> io::Result<TemporaryFile> {
         let path = self.path.join(id.file_name(unique_number()));
         let mut is_there = false;
         let mut found = self.disk.list(&self.path)?;
         found.retain(|file| has_extension(file, PARTIAL));
         for file in found {
-            // A partial file of the same snapshot is renamed before it is reused, because a background removal of its old name
-            // may still be pending.
+            // A partial file of the same snapshot is renamed before it is reused, because a background
+            // removal of its old name may still be pending.
             if id.names(&file) && (file == path || self.disk.rename(&file, &path).is_ok()) {
                 is_there = true;
             } else {
@@ -211,8 +215,8 @@ impl SnapshotDir {
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: true, turn: Some(turn) })
     }
 
-    /// Makes `data` the current snapshot and removes older ones, unless the current snapshot is newer. Returns the snapshot that
-    /// is current afterwards. `data` must be complete and durable.
+    /// Makes `data` the current snapshot and removes older ones, unless the current snapshot is newer.
+    /// Returns the snapshot that is current afterwards. `data` must be complete and durable.
     pub(crate) fn make_current(
         &self,
         meta: SnapshotMeta,
@@ -225,8 +229,9 @@ impl SnapshotDir {
             return Ok(kept);
         }
         let path = self.path.join(file_name(&meta));
-        // Reuse the open descriptor instead of reopening the file, so that all senders share one descriptor. Aspen truncates an
-        // unlinked snapshot when it closes a descriptor of it, which would break a sender that reads through another descriptor.
+        // Reuse the open descriptor instead of reopening the file, so that all senders share one descriptor.
+        // Aspen truncates an unlinked snapshot when it closes a descriptor of it, which would break a sender
+        // that reads through another descriptor.
         let file = match data.0.as_ref().and_then(|data| data.temporary.as_ref()) {
             Some(temporary) if temporary.path.parent() == Some(&*self.path) => {
                 self.disk.rename(&temporary.path, &path)?;
@@ -249,8 +254,8 @@ impl SnapshotDir {
         Ok((meta, kept))
     }
 
-    /// Syncs the directory, and then drops the handle of a snapshot that was unlinked. Closing the handle truncates the file,
-    /// and without the sync a power cut could bring the truncated file back.
+    /// Syncs the directory, and then drops the handle of a snapshot that was unlinked. Closing the handle
+    /// truncates the file, and without the sync a power cut could bring the truncated file back.
     fn close_removed(&self, snapshot: Option<(SnapshotMeta, SnapshotData)>) {
         if snapshot.is_some()
             && let Err(error) = self.disk.sync_dir(&self.path)
@@ -285,8 +290,8 @@ impl SnapshotDir {
     }
 }
 
-/// A file that is deleted when this value is dropped. If the file was renamed meanwhile, nothing is deleted, because temporary
-/// names are never reused.
+/// A file that is deleted when this value is dropped. If the file was renamed meanwhile, nothing is deleted,
+/// because temporary names are never reused.
 #[derive(Debug)]
 pub(crate) struct TemporaryFile {
     pub(super) disk: Arc<dyn Disk>,
@@ -294,7 +299,8 @@ pub(crate) struct TemporaryFile {
     pub(super) path: PathBuf,
     /// Whether the file is kept when this value is dropped, so that a later transfer can resume it.
     pub(super) outlives_drop: bool,
-    /// If this file is a partly received snapshot, the guard that keeps other incoming transfers from running.
+    /// If this file is a partly received snapshot, the guard that keeps other incoming transfers from
+    /// running.
     turn: Option<Turn>,
 }
 
@@ -315,8 +321,8 @@ impl TemporaryFile {
         }
     }
 
-    /// Syncs the file and returns it as a complete snapshot. Dropping that snapshot deletes the file, unless the file has been
-    /// renamed.
+    /// Syncs the file and returns it as a complete snapshot. Dropping that snapshot deletes the file, unless
+    /// the file has been renamed.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
         self.outlives_drop = false;
         self.file.sync()?;
@@ -332,7 +338,8 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// A number that is unique within this process. That suffices for file names, because no other process uses the data directory.
+/// A number that is unique within this process. That suffices for file names, because no other process uses
+/// the data directory.
 fn unique_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)

@@ -24,9 +24,10 @@ use crate::types::SnapshotMeta;
 // The magic and the version are stored and sent, so they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";
 const VERSION: u32 = 2;
-/// The snapshot format version that release 0.1.1 reads. The layout is the same as for `VERSION`. Snapshots are written with
-/// this number while the cluster version is 1, because some members may then run release 0.1.1. Release 0.1.0's snapshots have
-/// this number too, but different tables. The migration from 0.1.0 deletes them.
+/// The snapshot format version that release 0.1.1 reads. The layout is the same as for `VERSION`. Snapshots
+/// are written with this number while the cluster version is 1, because some members may then run release
+/// 0.1.1. Release 0.1.0's snapshots have this number too, but different tables. The migration from 0.1.0
+/// deletes them.
 const FIRST_VERSION: u32 = 1;
 
 /// Why bytes are not a usable snapshot.
@@ -64,8 +65,9 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-/// Writes all rows of the state to `out` as a snapshot, and returns the snapshot's metadata. It verifies the rows' checksums,
-/// order and count, so that corruption does not spread to the nodes that receive the snapshot.
+/// Writes all rows of the state to `out` as a snapshot, and returns the snapshot's metadata. It verifies the
+/// rows' checksums, order and count, so that corruption does not spread to the nodes that receive the
+/// snapshot.
 pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<SnapshotMeta> {
     let meta = head::snapshot_meta(tables)?;
     #[cfg(madsim)]
@@ -99,7 +101,8 @@ pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<Snapsho
     Ok(meta)
 }
 
-/// Whether the snapshot has format version `FIRST_VERSION`, which means that its cluster may have members on release 0.1.1.
+/// Whether the snapshot has format version `FIRST_VERSION`, which means that its cluster may have members on
+/// release 0.1.1.
 pub(crate) fn is_for_first_version(mut input: impl Read) -> Result<bool, SnapshotError> {
     match blocks::read_start(&mut input, MAGIC, FIRST_VERSION) {
         Err(BlockError::Version { .. }) => Ok(false),
@@ -185,7 +188,8 @@ pub(crate) fn read_meta(input: &mut impl Read) -> Result<SnapshotMeta, SnapshotE
     postcard::from_bytes(&header).map_err(|error| malformed(Part::Header, error.to_string()))
 }
 
-/// Returns an error if `found`, the metadata in a snapshot's header, differs from the metadata that the sender announced.
+/// Returns an error if `found`, the metadata in a snapshot's header, differs from the metadata that the
+/// sender announced.
 pub(crate) fn ensure_same(found: SnapshotMeta, announced: &SnapshotMeta) -> Result<(), SnapshotError> {
     if found == *announced {
         return Ok(());
@@ -193,8 +197,8 @@ pub(crate) fn ensure_same(found: SnapshotMeta, announced: &SnapshotMeta) -> Resu
     Err(SnapshotError::OtherState { found: Box::new(found), announced: Box::new(announced.clone()) })
 }
 
-/// Checks that `last`, the final bytes of a snapshot, form a valid trailer. Returns the checksum of all chunks, which the
-/// trailer stores.
+/// Checks that `last`, the final bytes of a snapshot, form a valid trailer. Returns the checksum of all
+/// chunks, which the trailer stores.
 pub(crate) fn checksum_in(last: &[u8; TRAILER_BYTES]) -> Result<u32, SnapshotError> {
     Ok(blocks::check_trailer(last)?.checksum)
 }

@@ -1,9 +1,9 @@
-//! A file for a snapshot or backup that is sent while it is still being written. The file lets writing and sending go at
-//! different speeds.
+//! A file for a snapshot or backup that is sent while it is still being written. The file lets writing and
+//! sending go at different speeds.
 //!
-//! The writer keeps a read view of the state open until it finishes, so it must never wait for a slow receiver. Each reader goes
-//! at the speed of the receiver that it sends to, and waits when it has caught up with the writer. If the writer fails, the
-//! readers get an error. If no reader is left, writing stops.
+//! The writer keeps a read view of the state open until it finishes, so it must never wait for a slow
+//! receiver. Each reader goes at the speed of the receiver that it sends to, and waits when it has caught up
+//! with the writer. If the writer fails, the readers get an error. If no reader is left, writing stops.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::runtime;
 /// Bytes of a snapshot or backup that are read and sent at a time.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
-/// A snapshot's or backup's file is evicted from the page cache in units of this many bytes as it is read. Eviction also stays
-/// this far behind the reader, because dirty pages cannot be evicted.
+/// A snapshot's or backup's file is evicted from the page cache in units of this many bytes as it is read.
+/// Eviction also stays this far behind the reader, because dirty pages cannot be evicted.
 const EVICT_BYTES: u64 = 2 * STEP_MAX_BYTES as u64;
 
 /// The writer's progress: how many bytes it has written, and whether it has finished.
@@ -45,7 +45,8 @@ pub(crate) struct GrowingFile {
 }
 
 impl<W> GrowingWriter<W> {
-    /// Reports to the readers whether writing succeeded. If the writer is dropped without this call, they assume that it failed.
+    /// Reports to the readers whether writing succeeded. If the writer is dropped without this call, they
+    /// assume that it failed.
     pub(crate) fn end(self, result: Result<(), impl ToString>) {
         let ended = Some(result.map_err(|error| error.to_string().into()));
         self.sender.send_modify(|written| written.ended = ended);
@@ -95,8 +96,8 @@ impl GrowingFile {
         loop {
             let Written { bytes, ended } = self.written.borrow_and_update().clone();
             match ended {
-                // If the writer has failed, the reader fails at once. The unread bytes are useless, and the file takes disk
-                // space until reading ends.
+                // If the writer has failed, the reader fails at once. The unread bytes are useless, and the
+                // file takes disk space until reading ends.
                 Some(Err(reason)) => return Err(io::Error::other(reason.to_string())),
                 None if bytes <= offset => {}
                 _ => return Ok(bytes.saturating_sub(offset)),
@@ -106,8 +107,8 @@ impl GrowingFile {
         }
     }
 
-    /// Streams the file's bytes from `offset` on, waiting for more while the file still grows. Each chunk is read on demand, on
-    /// a blocking thread.
+    /// Streams the file's bytes from `offset` on, waiting for more while the file still grows. Each chunk is
+    /// read on demand, on a blocking thread.
     pub(crate) fn chunks_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         futures::stream::try_unfold((self, offset), |(mut growing, offset)| async move {
             let length = growing.bytes_after(offset).await?.min(SNAPSHOT_PIECE_BYTES as u64);
@@ -128,8 +129,9 @@ fn read_chunk(file: &dyn DiskFile, offset: u64, length: u64) -> io::Result<Bytes
     Ok(chunk.freeze())
 }
 
-/// Evicts already read parts of `file` from the page cache, after a read of `length` bytes at `offset`. Eviction stays at least
-/// `EVICT_BYTES` behind the reader. The file is read only once, and would otherwise push the state's pages out of the cache.
+/// Evicts already read parts of `file` from the page cache, after a read of `length` bytes at `offset`.
+/// Eviction stays at least `EVICT_BYTES` behind the reader. The file is read only once, and would otherwise
+/// push the state's pages out of the cache.
 pub(crate) fn evict_behind(file: &dyn DiskFile, offset: u64, length: u64) {
     let [from, to] = [offset, offset + length].map(|at| (at / EVICT_BYTES).saturating_sub(1) * EVICT_BYTES);
     if from < to {

@@ -1,15 +1,15 @@
-//! Names the file that holds a partly received snapshot, and decides which transfer may write to it. The file lets an
-//! interrupted transfer resume.
+//! Names the file that holds a partly received snapshot, and decides which transfer may write to it. The file
+//! lets an interrupted transfer resume.
 //!
-//! The name identifies the snapshot. For example, `00000000000000020001-9f3a01c4-7.partial` holds the first bytes of a snapshot
-//! that covers 20,001 log entries, and whose metadata has the checksum `9f3a01c4`. The last number makes the name unique. Two
-//! snapshots may have the same metadata but different bytes. A file that mixes them fails the checksum in the snapshot's
-//! trailer, and is discarded.
+//! The name identifies the snapshot. For example, `00000000000000020001-9f3a01c4-7.partial` holds the first
+//! bytes of a snapshot that covers 20,001 log entries, and whose metadata has the checksum `9f3a01c4`. The
+//! last number makes the name unique. Two snapshots may have the same metadata but different bytes. A file
+//! that mixes them fails the checksum in the snapshot's trailer, and is discarded.
 //!
 //! # Invariants
 //!
-//! Only one transfer at a time holds a [`Turn`], the right to change such files. A transfer takes the `Turn` when it starts, and
-//! keeps it until the snapshot is installed or abandoned.
+//! Only one transfer at a time holds a [`Turn`], the right to change such files. A transfer takes the `Turn`
+//! when it starts, and keeps it until the snapshot is installed or abandoned.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -70,8 +70,8 @@ impl SnapshotId {
     }
 }
 
-/// The number of log entries that a snapshot covers. Unlike the index of the last entry, this is also defined for a snapshot of
-/// the empty state.
+/// The number of log entries that a snapshot covers. Unlike the index of the last entry, this is also defined
+/// for a snapshot of the empty state.
 pub(super) fn entries_of(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.map_or(0, |last| last.index.saturating_add(1))
 }

@@ -1,5 +1,5 @@
-//! Runs work periodically, and also on request. The work runs on its own thread. In the simulation, which has a single thread
-//! and virtual time, it runs as a task instead.
+//! Runs work periodically, and also on request. The work runs on its own thread. In the simulation, which has
+//! a single thread and virtual time, it runs as a task instead.
 
 #[cfg(madsim)]
 pub(crate) use simulated::{PeriodicWork, Trigger};
@@ -48,7 +48,8 @@ mod threaded {
             self.changed.notify_one();
         }
 
-        /// Waits until `interval` has passed, or `fire` or `stop` is called. Returns `false` if the thread must stop.
+        /// Waits until `interval` has passed, or `fire` or `stop` is called. Returns `false` if the thread
+        /// must stop.
         fn wait(&self, interval: Duration) -> bool {
             let (mut asked, _) = self
                 .changed
@@ -152,7 +153,8 @@ mod simulated {
             _panicked: impl Fn(String) + Send + 'static,
         ) -> io::Result<Self> {
             tokio::spawn(async move {
-                // The loop needs no stop signal: when the simulation kills the node, it drops this task with its trigger and work.
+                // The loop needs no stop signal: when the simulation kills the node, it drops this task with
+                // its trigger and work.
                 loop {
                     tokio::time::timeout(interval, trigger.0.notified()).await.ok();
                     work();

@@ -1,8 +1,8 @@
 //! Throttles background work, to limit how much it delays the Raft log's syncs.
 //!
-//! The work is done in steps, and each step's bytes are written back to the disk. So the work leaves no dirty pages that the
-//! kernel would later write in a burst. This module measures the log's syncs and the state's growth, and sleeps between steps.
-//! The `pacing` module decides how long to sleep.
+//! The work is done in steps, and each step's bytes are written back to the disk. So the work leaves no dirty
+//! pages that the kernel would later write in a burst. This module measures the log's syncs and the state's
+//! growth, and sleeps between steps. The `pacing` module decides how long to sleep.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,9 +14,9 @@ use super::pacing::{Step, ThrottlePolicy};
 use crate::files::durability::fsync_monitor::{LogSyncs, SyncedFile};
 use crate::files::durability::watermarks::Watermarks;
 
-/// Counters from which a throttle computes how much the node's files have grown during background work. The state's database
-/// file grows because the work keeps a read transaction open, which prevents the reuse of pages. The Raft log grows because it
-/// is not purged meanwhile.
+/// Counters from which a throttle computes how much the node's files have grown during background work. The
+/// state's database file grows because the work keeps a read transaction open, which prevents the reuse of
+/// pages. The Raft log grows because it is not purged meanwhile.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
     /// The size of the state's database file when it was last measured.
@@ -31,7 +31,8 @@ impl Sizes {
     }
 }
 
-/// Divides one background job into steps, and pauses between them so that the job does not hold up the log's syncs.
+/// Divides one background job into steps, and pauses between them so that the job does not hold up the log's
+/// syncs.
 pub(crate) struct Throttle {
     watermarks: Arc<Watermarks>,
     sizes: Arc<Sizes>,
@@ -63,14 +64,14 @@ impl Throttle {
         }
     }
 
-    /// Limits how much the state may grow before the work stops pausing, to a fraction of `spare_bytes`. `spare_bytes` is the
-    /// spare disk space.
+    /// Limits how much the state may grow before the work stops pausing, to a fraction of `spare_bytes`.
+    /// `spare_bytes` is the spare disk space.
     pub(crate) fn within(self, spare_bytes: u64) -> Self {
         Self { policy: self.policy.within(spare_bytes), ..self }
     }
 
-    /// Marks the work as low-priority: its pauses are longer, and continue however much the state grows. Use this only if the
-    /// work keeps no read view of the state open and no caller waits for it.
+    /// Marks the work as low-priority: its pauses are longer, and continue however much the state grows. Use
+    /// this only if the work keeps no read view of the state open and no caller waits for it.
     pub(crate) fn unhurried(self) -> Self {
         Self { policy: self.policy.unhurried(), ..self }
     }
@@ -94,7 +95,8 @@ impl Throttle {
     /// Ends a step, and blocks until the next one may begin.
     pub(crate) fn end_step(&mut self) {
         let pause = self.next_pause();
-        // The simulation skips the pause. It has only one thread, and its virtual time does not advance while that thread sleeps.
+        // The simulation skips the pause. It has only one thread, and its virtual time does not advance while
+        // that thread sleeps.
         if !cfg!(madsim) {
             std::thread::sleep(pause);
         }
@@ -138,8 +140,8 @@ impl From<Throttle> for SharedThrottle {
     }
 }
 
-/// A writer for background work. Each time it has written a step's worth of bytes, it flushes them to the disk and then pauses
-/// for as long as its throttle demands.
+/// A writer for background work. Each time it has written a step's worth of bytes, it flushes them to the
+/// disk and then pauses for as long as its throttle demands.
 pub(crate) struct ThrottledWriter<W, S> {
     file: W,
     sync: S,
@@ -147,7 +149,8 @@ pub(crate) struct ThrottledWriter<W, S> {
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> ThrottledWriter<W, S> {
-    /// Creates a throttled writer for `file`. `sync` is called after each step, to flush the written bytes to the disk.
+    /// Creates a throttled writer for `file`. `sync` is called after each step, to flush the written bytes to
+    /// the disk.
     pub(crate) fn new(throttle: impl Into<SharedThrottle>, file: W, sync: S) -> Self {
         Self { file, sync, throttle: throttle.into() }
     }

@@ -1,18 +1,21 @@
 //! A database file that verifies its blocks on every read.
 //!
-//! redb verifies its page checksums when a file is opened, but not on later reads. So this module keeps a checksum for each
-//! block in memory, computed at the block's first read or last write. A later read that returns different bytes fails with an
-//! error that names the offset. The background scrub rereads the blocks to make the same comparison.
+//! redb verifies its page checksums when a file is opened, but not on later reads. So this module keeps a
+//! checksum for each block in memory, computed at the block's first read or last write. A later read that
+//! returns different bytes fails with an error that names the offset. The background scrub rereads the blocks
+//! to make the same comparison.
 //!
-//! After an I/O error, redb reports only that an earlier call has failed, so this module keeps the original error. It also times
-//! writes and syncs, because at this level their durations include only the wait for the disk.
+//! After an I/O error, redb reports only that an earlier call has failed, so this module keeps the original
+//! error. It also times writes and syncs, because at this level their durations include only the wait for the
+//! disk.
 //!
 //! # Invariants
 //!
-//! - The checksums take four bytes of memory for each block of [`BLOCK_BYTES`], which is 1 MiB for each GiB of file.
-//! - A block's checksum is unknown, and is not compared, until this process has read or written the complete block. The
-//!   integrity check at open reads every page that is in use. If that check is skipped, `page_checksums` verifies the first read
-//!   of each page.
+//! - The checksums take four bytes of memory for each block of [`BLOCK_BYTES`], which is 1 MiB for each GiB
+//!   of file.
+//! - A block's checksum is unknown, and is not compared, until this process has read or written the complete
+//!   block. The integrity check at open reads every page that is in use. If that check is skipped,
+//!   `page_checksums` verifies the first read of each page.
 //! - While a block is being written, its checksum is unknown.
 
 use std::io;
@@ -32,12 +35,14 @@ use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
 
-/// The size of a block, which is the range of the file that one checksum covers. It equals redb's smallest page.
+/// The size of a block, which is the range of the file that one checksum covers. It equals redb's smallest
+/// page.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 const UNKNOWN: u32 = 0;
 
-/// A redb storage backend that verifies each block it reads against a checksum kept in memory. Clones share the same file.
+/// A redb storage backend that verifies each block it reads against a checksum kept in memory. Clones share
+/// the same file.
 #[derive(Clone, Debug)]
 pub(crate) struct ChecksummedFile(Arc<Checked>);
 
@@ -51,12 +56,12 @@ struct Checked {
     sums: RwLock<Vec<AtomicU32>>,
     /// The first error that was returned to the database.
     failure: OnceLock<(io::ErrorKind, String)>,
-    /// Where to report the durations of this file's writes and syncs: to the sync monitor in the `Watermarks`, under the given
-    /// name. This is set once the file is in use as the state's database.
+    /// Where to report the durations of this file's writes and syncs: to the sync monitor in the
+    /// `Watermarks`, under the given name. This is set once the file is in use as the state's database.
     timed: OnceLock<(Arc<Watermarks>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
-    /// redb's own page checksums, against which each page is verified at its first read. They are set only if the whole file was
-    /// not verified when it was opened.
+    /// redb's own page checksums, against which each page is verified at its first read. They are set only if
+    /// the whole file was not verified when it was opened.
     pages: OnceLock<PageChecksums>,
 }
 
@@ -95,9 +100,9 @@ impl ChecksummedFile {
         }))
     }
 
-    /// Turns on lazy verification: each page is checked at its first read against the checksum that redb has stored for it. Call
-    /// this before opening the database. Returns `false`, and has no effect, if the file needs recovery or its header is corrupt
-    /// or of an unknown format.
+    /// Turns on lazy verification: each page is checked at its first read against the checksum that redb has
+    /// stored for it. Call this before opening the database. Returns `false`, and has no effect, if the file
+    /// needs recovery or its header is corrupt or of an unknown format.
     pub(crate) fn verify_pages(&self) -> io::Result<bool> {
         let file_bytes = self.0.inner.len()?;
         let mut header = vec![0; usize::try_from(file_bytes).map_or(BLOCK_BYTES, |all| all.min(BLOCK_BYTES))];
@@ -105,8 +110,8 @@ impl ChecksummedFile {
         Ok(PageChecksums::of_header(&header, file_bytes).is_some_and(|pages| self.0.pages.set(pages).is_ok()))
     }
 
-    /// Starts reporting the durations of writes and syncs to the sync monitor in `watermarks`, under the name `file`. Only one
-    /// open file at a time may report under that name.
+    /// Starts reporting the durations of writes and syncs to the sync monitor in `watermarks`, under the name
+    /// `file`. Only one open file at a time may report under that name.
     pub(crate) fn time_as(&self, file: SyncedFile, watermarks: Arc<Watermarks>) {
         self.0.timed.set((watermarks, file)).expect("a file is put to use once");
     }
@@ -116,8 +121,8 @@ impl ChecksummedFile {
         self.0.failure.get().is_some()
     }
 
-    /// Replaces redb's `PreviousIo`, which says only that an earlier call failed, with this file's first error. Other errors are
-    /// returned unchanged.
+    /// Replaces redb's `PreviousIo`, which says only that an earlier call failed, with this file's first
+    /// error. Other errors are returned unchanged.
     pub(crate) fn cause_of(&self, error: redb::Error) -> redb::Error {
         match (error, self.0.failure.get()) {
             (redb::Error::PreviousIo, Some((kind, text))) => {
@@ -127,8 +132,8 @@ impl ChecksummedFile {
         }
     }
 
-    /// Runs one step of a scrub: rereads up to `max_bytes` from the disk, starting at block number `from`, and verifies the
-    /// blocks whose checksums are known.
+    /// Runs one step of a scrub: rereads up to `max_bytes` from the disk, starting at block number `from`,
+    /// and verifies the blocks whose checksums are known.
     ///
     /// # Errors
     ///
@@ -189,8 +194,8 @@ impl Checked {
 
     /// Stores the checksums of consecutive blocks, and grows the table if necessary.
     fn set(&self, offset: u64, new: impl ExactSizeIterator<Item = u32>) {
-        // Round `offset` down to the start of its block. If a write covers only part of a block, the caller passes `UNKNOWN` as
-        // its checksum, so reads do not verify that block.
+        // Round `offset` down to the start of its block. If a write covers only part of a block, the caller
+        // passes `UNKNOWN` as its checksum, so reads do not verify that block.
         let first =
             usize::try_from(offset / BLOCK_BYTES as u64).expect("a file has fewer blocks than memory bytes");
         self.make_room(first + new.len());
@@ -211,8 +216,9 @@ impl Checked {
         }
     }
 
-    /// Verifies `page` against the checksum that redb has stored for it, if this process has neither read nor written the page
-    /// before. Does nothing unless `verify_pages` has turned this check on. A failed check raises the alarm.
+    /// Verifies `page` against the checksum that redb has stored for it, if this process has neither read nor
+    /// written the page before. Does nothing unless `verify_pages` has turned this check on. A failed check
+    /// raises the alarm.
     fn verify_first_read(&self, offset: u64, page: &[u8], before: &[u32]) -> Result<(), StorageFault> {
         let Some(pages) = self.pages.get().filter(|_| offset > 0 && before.contains(&UNKNOWN)) else {
             return Ok(());
@@ -233,8 +239,8 @@ impl Checked {
         }))
     }
 
-    /// Stores the checksums of blocks that were read for the first time. Call this only for reads that redb makes. The
-    /// background scrub must not call it, because the scrub may read a page that is being written.
+    /// Stores the checksums of blocks that were read for the first time. Call this only for reads that redb
+    /// makes. The background scrub must not call it, because the scrub may read a page that is being written.
     fn learn(&self, offset: u64, bytes: &[u8], before: &[u32]) {
         let Some(first) = block_of(offset).filter(|_| before.contains(&UNKNOWN)) else { return };
         self.make_room(first + before.len());
@@ -246,9 +252,9 @@ impl Checked {
         }
     }
 
-    /// Verifies the blocks in `bytes`, just read from `offset`, and raises the alarm on a mismatch. `before` holds their
-    /// checksums as stored before the read. A block whose stored checksum has changed since then was being written, and is
-    /// skipped.
+    /// Verifies the blocks in `bytes`, just read from `offset`, and raises the alarm on a mismatch. `before`
+    /// holds their checksums as stored before the read. A block whose stored checksum has changed since then
+    /// was being written, and is skipped.
     fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), StorageFault> {
         let Some(first) = block_of(offset) else { return Ok(()) };
         let sums = self.sums();
@@ -274,7 +280,8 @@ impl Checked {
         damage
     }
 
-    /// Returns `done`, and remembers its error if that is the file's first. redb later reports that error only as `PreviousIo`.
+    /// Returns `done`, and remembers its error if that is the file's first. redb later reports that error
+    /// only as `PreviousIo`.
     fn record_failure<T>(&self, done: Result<T, impl Into<io::Error>>) -> Result<T, BackendError> {
         done.map_err(|error| {
             let error: io::Error = error.into();
@@ -283,8 +290,8 @@ impl Checked {
         })
     }
 
-    /// Runs `write` on the file, and remembers its error if that is the file's first. If `time_as` was called, the sync monitor
-    /// tracks how long the write is in progress.
+    /// Runs `write` on the file, and remembers its error if that is the file's first. If `time_as` was
+    /// called, the sync monitor tracks how long the write is in progress.
     fn write<T>(
         &self,
         write: impl FnOnce(&dyn StorageBackend) -> Result<T, BackendError>,
@@ -297,8 +304,9 @@ impl Checked {
 
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
-        // Write the unsynced data back to the disk in small steps before the sync, but only once the file is in use, which is
-        // when `timed` is set. Write-back opens the file by `path`, and until then a new file still has its temporary name.
+        // Write the unsynced data back to the disk in small steps before the sync, but only once the file is
+        // in use, which is when `timed` is set. Write-back opens the file by `path`, and until then a new
+        // file still has its temporary name.
         if let Some((disk, (watermarks, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
                 watermarks.syncs().watch(*file, || disk.write_back(&self.path, step));

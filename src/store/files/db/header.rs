@@ -1,11 +1,12 @@
 //! Detects a redb file with a different format version, which redb itself would report as corrupt.
 //!
-//! A redb file's header has two commit records. Each begins with the version of the file format, and ends with its own XXH3 checksum.
+//! A redb file's header has two commit records. Each begins with the version of the file format, and ends
+//! with its own XXH3 checksum.
 //!
 //! # Invariants
 //!
-//! A version number is trusted only if its commit record has the right checksum. So a corrupted version byte is treated as
-//! corruption, not as another format.
+//! A version number is trusted only if its commit record has the right checksum. So a corrupted version byte
+//! is treated as corruption, not as another format.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +15,8 @@ use twox_hash::XxHash3_128;
 
 use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 
-/// The file format version that Aspen's pinned release of redb writes. `page_checksums` can parse only pages of this format.
+/// The file format version that Aspen's pinned release of redb writes. `page_checksums` can parse only pages
+/// of this format.
 pub(super) const FORMAT_VERSION: u8 = 3;
 
 pub(super) const COMMIT_OFFSETS: [usize; 2] = [64, 192];
@@ -22,14 +24,15 @@ pub(super) const COMMIT_OFFSETS: [usize; 2] = [64, 192];
 /// The length of a commit record in a redb file's header, without the record's checksum.
 const COMMIT_BYTES: usize = 112;
 
-/// Returns the commit record at `offset` in a redb file's header, or `None` if it is incomplete or fails its checksum.
+/// Returns the commit record at `offset` in a redb file's header, or `None` if it is incomplete or fails its
+/// checksum.
 pub(super) fn intact_commit(header: &[u8], offset: usize) -> Option<&[u8; COMMIT_BYTES]> {
     let (commit, rest) = header.get(offset..)?.split_first_chunk::<COMMIT_BYTES>()?;
     rest.starts_with(&XxHash3_128::oneshot(commit).to_le_bytes()).then_some(commit)
 }
 
-/// Returns an error if `bytes`, just read from `offset`, are a file header whose format version is not `FORMAT_VERSION`. Failing
-/// the read keeps redb from seeing that header and reporting it as corrupt.
+/// Returns an error if `bytes`, just read from `offset`, are a file header whose format version is not
+/// `FORMAT_VERSION`. Failing the read keeps redb from seeing that header and reporting it as corrupt.
 pub(super) fn check_read(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     if offset != 0 {
         return Ok(());

@@ -1,12 +1,15 @@
-//! Verifies each page of a redb database when it is first read, against the checksum that is stored in its parent page.
+//! Verifies each page of a redb database when it is first read, against the checksum that is stored in its
+//! parent page.
 //!
-//! redb stores each page's checksum beside the pointer to that page, but verifies checksums only when it checks a whole file.
-//! redb always reads a parent before its children, so each page can also be verified as it is read. This module parses just
-//! enough of redb's file format 3 to do so (see `docs/design.md` in redb).
+//! redb stores each page's checksum beside the pointer to that page, but verifies checksums only when it
+//! checks a whole file. redb always reads a parent before its children, so each page can also be verified as
+//! it is read. This module parses just enough of redb's file format 3 to do so (see `docs/design.md` in
+//! redb).
 //!
 //! # Invariants
 //!
-//! - Page pointers are trusted only if they come from an intact commit record of that format, or from a verified page.
+//! - Page pointers are trusted only if they come from an intact commit record of that format, or from a
+//!   verified page.
 //! - The checksums take five bytes of memory for each block of the file.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,8 +33,8 @@ const KNOWN_STATE: u8 = SECOND_COMMIT_IS_PRIMARY | NEEDS_RECOVERY | WAS_TWO_PHAS
 /// The type of a table that has one value for each key.
 const PLAIN_TABLE: u8 = 3;
 
-/// The kind of B-tree that a page belongs to, which determines the page's layout. A key or value width is in bytes, and is
-/// `None` if the length varies.
+/// The kind of B-tree that a page belongs to, which determines the page's layout. A key or value width is in
+/// bytes, and is `None` if the length varies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tree {
     /// A tree that maps each table's name to that table's root page.
@@ -50,8 +53,8 @@ struct Pointer {
     tree: Tree,
 }
 
-/// The checksums that pages are expected to have. They are collected from the file's header and from the pages that were already
-/// verified.
+/// The checksums that pages are expected to have. They are collected from the file's header and from the
+/// pages that were already verified.
 #[derive(Debug)]
 pub(super) struct PageChecksums {
     region_header_blocks: u64,
@@ -62,8 +65,9 @@ pub(super) struct PageChecksums {
 
 #[derive(Debug, Default)]
 struct Expected {
-    /// The expected checksum of each page, indexed by the number of the page's first block. At the same index, `tree_numbers`
-    /// holds the position of the page's tree in `trees`, counted from one, or 0 if no checksum is known.
+    /// The expected checksum of each page, indexed by the number of the page's first block. At the same
+    /// index, `tree_numbers` holds the position of the page's tree in `trees`, counted from one, or 0 if no
+    /// checksum is known.
     checksums: Vec<u32>,
     tree_numbers: Vec<u8>,
     trees: Vec<Tree>,
@@ -74,15 +78,15 @@ struct Expected {
 pub(super) enum Verdict {
     Intact,
     Corrupt,
-    /// The page could not be verified. Either no checksum is known for it, because no parsed page points to it, or its checksum
-    /// is right but its content cannot be parsed.
+    /// The page could not be verified. Either no checksum is known for it, because no parsed page points to
+    /// it, or its checksum is right but its content cannot be parsed.
     Unknown,
 }
 
 impl PageChecksums {
-    /// Creates the expected checksums from a file's header, starting with those of the root pages in the last commit. Returns
-    /// `None` if the file needs recovery, or if its header is corrupt or of an unknown format. redb must then verify the whole
-    /// file instead.
+    /// Creates the expected checksums from a file's header, starting with those of the root pages in the last
+    /// commit. Returns `None` if the file needs recovery, or if its header is corrupt or of an unknown
+    /// format. redb must then verify the whole file instead.
     pub(super) fn of_header(header: &[u8], file_bytes: u64) -> Option<Self> {
         let state = *header.get(9)?;
         if state & (NEEDS_RECOVERY | WAS_TWO_PHASE) == NEEDS_RECOVERY
@@ -112,7 +116,8 @@ impl PageChecksums {
     /// Verifies a page that was read, and records the checksums of its children.
     pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Verdict {
         let Some((checksum, tree)) = self.expected_at(offset) else {
-            // No checksum is known for this page. If it lies past the end of the file, the file was truncated, which is corruption.
+            // No checksum is known for this page. If it lies past the end of the file, the file was
+            // truncated, which is corruption.
             return if offset / BLOCK_BYTES < self.file_blocks { Verdict::Unknown } else { Verdict::Corrupt };
         };
         let used = used_bytes(page, tree).and_then(|end| page.get(..end));
@@ -166,16 +171,16 @@ impl Expected {
     }
 }
 
-/// Returns how many bytes at the start of `page` are in use, which is the part that its checksum covers. Returns `None` if the
-/// page is malformed.
+/// Returns how many bytes at the start of `page` are in use, which is the part that its checksum covers.
+/// Returns `None` if the page is malformed.
 fn used_bytes(page: &[u8], tree: Tree) -> Option<usize> {
     let (key_width, value_width) = match tree {
         Tree::Tables => (None, None),
         Tree::Rows { key_width, value_width } => (key_width, value_width),
     };
     let count = count(page)?;
-    // If keys or values vary in length, the page has a list of their end offsets, 4 bytes each, before the data. `last_end`
-    // reads the last offset in the list that starts at `list_at`.
+    // If keys or values vary in length, the page has a list of their end offsets, 4 bytes each, before the
+    // data. `last_end` reads the last offset in the list that starts at `list_at`.
     let last_end = |list_at: usize| usize_at(page, list_at + 4 * (count - 1));
     let all = |width: usize| width.checked_mul(count);
     match (page[0], key_width, value_width) {
@@ -189,8 +194,8 @@ fn used_bytes(page: &[u8], tree: Tree) -> Option<usize> {
     }
 }
 
-/// Returns the pointers in a verified page: the children of a branch, or the tables' root pages in a `Tree::Tables` leaf.
-/// Returns `None` if the page cannot be parsed.
+/// Returns the pointers in a verified page: the children of a branch, or the tables' root pages in a
+/// `Tree::Tables` leaf. Returns `None` if the page cannot be parsed.
 fn pointers(page: &[u8], tree: Tree) -> Option<Vec<Pointer>> {
     let count = count(page)?;
     if page[0] == BRANCH {
@@ -203,8 +208,8 @@ fn pointers(page: &[u8], tree: Tree) -> Option<Vec<Pointer>> {
     let mut roots = Vec::new();
     if tree == Tree::Tables {
         for number in 0..count {
-            // Each value in this leaf describes one table. A value begins where the previous value ends, and the first value
-            // begins where the last key ends.
+            // Each value in this leaf describes one table. A value begins where the previous value ends, and
+            // the first value begins where the last key ends.
             let table = page.get(usize_at(page, 4 + 4 * (count + number - 1))?..)?;
             let width = |at: usize| Some((*table.get(at)? != 0).then_some(usize_at(table, at + 1)?));
             if *table.first()? == PLAIN_TABLE && *table.get(9)? != 0 {
@@ -219,7 +224,8 @@ fn root(bytes: &[u8], at: usize, tree: Tree) -> Option<Pointer> {
     Some(Pointer { page: u64_at(bytes, at)?, checksum: u32_at(bytes, at + 8)?, tree })
 }
 
-/// Returns the number of keys in a page, or `None` if the page is too short or has no keys. A valid page has at least one.
+/// Returns the number of keys in a page, or `None` if the page is too short or has no keys. A valid page has
+/// at least one.
 fn count(page: &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_le_bytes(*page.get(2..)?.first_chunk()?))).filter(|count| *count > 0)
 }

@@ -1,12 +1,13 @@
 //! Opens a database without changing its file. All of redb's writes stay in memory.
 //!
-//! redb must write in order to recover a file that was not closed cleanly. Here it writes to in-memory copies of the blocks
-//! instead. The offset of the last read is remembered, because redb reports corruption without a position.
+//! redb must write in order to recover a file that was not closed cleanly. Here it writes to in-memory copies
+//! of the blocks instead. The offset of the last read is remembered, because redb reports corruption without
+//! a position.
 //!
 //! # Invariants
 //!
-//! Only the blocks that redb writes are kept in memory: the header, and the free-page data that recovery rebuilds. They take
-//! less than a thousandth of the file's size.
+//! Only the blocks that redb writes are kept in memory: the header, and the free-page data that recovery
+//! rebuilds. They take less than a thousandth of the file's size.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,8 +39,8 @@ struct Layers {
 #[derive(Debug)]
 struct Above {
     length: u64,
-    /// The offset from which the original file's bytes are hidden, because redb has truncated the file there in memory. If redb
-    /// grows the file again, those bytes read as zeros.
+    /// The offset from which the original file's bytes are hidden, because redb has truncated the file there
+    /// in memory. If redb grows the file again, those bytes read as zeros.
     visible: u64,
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
@@ -49,8 +50,8 @@ struct Above {
 /// # Errors
 /// If the file is corrupt or unreadable. The error has the location.
 pub(crate) fn open(path: &Path) -> Result<Database, StorageFault> {
-    // Disable redb's cache, so that every page access reads the file. If redb then reports corruption, the last read's offset is
-    // its location.
+    // Disable redb's cache, so that every page access reads the file. If redb then reports corruption, the
+    // last read's offset is its location.
     open_on(&RealDisk, path, 0)
 }
 
@@ -82,7 +83,8 @@ impl Layers {
         self.above.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads from the underlying file, ignoring the writes in memory. Bytes from the offset `above.visible` on read as zeros.
+    /// Reads from the underlying file, ignoring the writes in memory. Bytes from the offset `above.visible`
+    /// on read as zeros.
     fn read_below(&self, above: &Above, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = above.visible.saturating_sub(offset).min(out.len() as u64);
         let there = usize::try_from(there).expect("it is at most the length of a slice");

@@ -1,9 +1,9 @@
-//! Tracks the parts of a file that were written since its last sync, so that they can be written back to the disk in file order
-//! and in small steps.
+//! Tracks the parts of a file that were written since its last sync, so that they can be written back to the
+//! disk in file order and in small steps.
 //!
-//! A checkpoint of the state database writes tens of megabytes, and a Raft log sync waits for all data that is already on its
-//! way to the disk. Small steps keep that wait short. Simply syncing after every few pages would cause scattered disk writes,
-//! because redb writes its pages in no particular order.
+//! A checkpoint of the state database writes tens of megabytes, and a Raft log sync waits for all data that
+//! is already on its way to the disk. Small steps keep that wait short. Simply syncing after every few pages
+//! would cause scattered disk writes, because redb writes its pages in no particular order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,8 +24,8 @@ impl Unsynced {
         }
     }
 
-    /// Splits the file into ranges to write back, each with at least `STEP_BYTES` of unsynced bytes. A smaller remainder is left
-    /// for the sync that follows.
+    /// Splits the file into ranges to write back, each with at least `STEP_BYTES` of unsynced bytes. A
+    /// smaller remainder is left for the sync that follows.
     pub(super) fn steps(self) -> Vec<Range<u64>> {
         let mut steps = Vec::new();
         let mut from = 0;

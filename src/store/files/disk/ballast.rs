@@ -1,13 +1,14 @@
-//! The emergency reserve: a file in the data directory that only occupies space. It is deleted to free that space when a write
-//! to the log or the state finds the disk full.
+//! The emergency reserve: a file in the data directory that only occupies space. It is deleted to free that
+//! space when a write to the log or the state finds the disk full.
 //!
-//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one failed write stops the
-//! node. The reserve provides space for those writes if other programs have filled the disk completely.
+//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one
+//! failed write stops the node. The reserve provides space for those writes if other programs have filled the
+//! disk completely.
 //!
 //! # Invariants
 //!
-//! - Only a write to the log or to a live database may use the reserve. A write to a database copy that is still being built
-//!   fails instead.
+//! - Only a write to the log or to a live database may use the reserve. A write to a database copy that is
+//!   still being built fails instead.
 //! - The file is created again once the free disk space is `EMERGENCY_RESERVE_FREE_FACTOR` times its size.
 
 use std::fs::{self, File};
@@ -23,18 +24,20 @@ use tracing::warn;
 use super::METADATA_FILE;
 use crate::files::disk;
 
-/// The size of the emergency reserve, a file that is deleted to free space when other programs have filled the disk. It must
-/// cover the writes for votes, checkpoints and a node start, which take a few hundred kilobytes.
+/// The size of the emergency reserve, a file that is deleted to free space when other programs have filled
+/// the disk. It must cover the writes for votes, checkpoints and a node start, which take a few hundred
+/// kilobytes.
 const EMERGENCY_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Free space that the disk must have for the emergency reserve to be created, as a multiple of the reserve's size.
+/// Free space that the disk must have for the emergency reserve to be created, as a multiple of the reserve's
+/// size.
 const EMERGENCY_RESERVE_FREE_FACTOR: u64 = 8;
 
 /// The name of the emergency reserve's file in a data directory. Must stay stable.
 pub const EMERGENCY_RESERVE_FILE: &str = "spare-room";
 
-/// Creates the emergency reserve's file if it is missing or occupies too little disk space. It does so only if plenty of space
-/// is free, because the reserve itself must never fill the disk.
+/// Creates the emergency reserve's file if it is missing or occupies too little disk space. It does so only
+/// if plenty of space is free, because the reserve itself must never fill the disk.
 pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     let path = dir.join(EMERGENCY_RESERVE_FILE);
     if free_bytes < EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR
@@ -42,7 +45,8 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     {
         return Ok(());
     }
-    // Fill the file with random bytes, which take space even on a file system that compresses or deduplicates, such as ZFS.
+    // Fill the file with random bytes, which take space even on a file system that compresses or
+    // deduplicates, such as ZFS.
     let made = File::create(&path).and_then(|mut file| {
         let mut block = [0_u8; 16 * 1024];
         for _ in 0..EMERGENCY_RESERVE_BYTES / block.len() as u64 {
@@ -58,8 +62,8 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     made
 }
 
-/// Whether the existing reserve file may occupy less disk space than it should. A crash may have left it too short, or release
-/// 0.1.4 may have filled it with zeros, which some file systems store without using space.
+/// Whether the existing reserve file may occupy less disk space than it should. A crash may have left it too
+/// short, or release 0.1.4 may have filled it with zeros, which some file systems store without using space.
 fn lacks_space(path: &Path) -> io::Result<bool> {
     let mut file = File::open(path)?;
     let mut start = [0; 16];
@@ -83,8 +87,9 @@ pub(super) fn take(dir: &Path) -> bool {
     is_taken
 }
 
-/// Allocates disk space for the holes of a sparse file, if the file system supports it. The node's metadata file needs this
-/// because every start writes to it. That write must succeed even if the disk is full and the emergency reserve is used up.
+/// Allocates disk space for the holes of a sparse file, if the file system supports it. The node's metadata
+/// file needs this because every start writes to it. That write must succeed even if the disk is full and the
+/// emergency reserve is used up.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn fill_holes(path: &Path) {
     #[cfg(target_os = "linux")]
@@ -95,16 +100,17 @@ fn fill_holes(path: &Path) {
     }
 }
 
-/// A database file that handles a full disk by deleting the emergency reserve file and retrying the failed write.
+/// A database file that handles a full disk by deleting the emergency reserve file and retrying the failed
+/// write.
 #[derive(Debug)]
 pub(super) struct ReserveBackedFile {
     file: FileBackend,
-    /// A second descriptor of the file, used to truncate it gradually once another file has replaced it. It is `None` if the
-    /// file system reports no link counts.
+    /// A second descriptor of the file, used to truncate it gradually once another file has replaced it. It
+    /// is `None` if the file system reports no link counts.
     to_free: Option<File>,
     inode: u64,
-    /// The path that the database has when it is live. While the file is still being built, it has a temporary name that differs
-    /// from this path.
+    /// The path that the database has when it is live. While the file is still being built, it has a
+    /// temporary name that differs from this path.
     path: PathBuf,
 }
 
@@ -121,8 +127,8 @@ impl ReserveBackedFile {
         Ok(disk::with_room(|| Ok(write()?), || self.free_emergency_reserve())?)
     }
 
-    /// Deletes the emergency reserve, but only if this file is the live database and not a copy in progress. Returns whether any
-    /// space was freed.
+    /// Deletes the emergency reserve, but only if this file is the live database and not a copy in progress.
+    /// Returns whether any space was freed.
     fn free_emergency_reserve(&self) -> bool {
         let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
         is_in_use && take(disk::parent(&self.path))

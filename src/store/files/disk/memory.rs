@@ -1,13 +1,14 @@
 //! A file system in the memory of this process, for `storage = "memory"`. Nothing on it outlives the process.
 //!
-//! Files are sparse, and consist of blocks from one pool. The log, the state, snapshots and backups use this file system as they
-//! use a real disk.
+//! Files are sparse, and consist of blocks from one pool. The log, the state, snapshots and backups use this
+//! file system as they use a real disk.
 //!
 //! # Invariants
 //!
-//! - The total size of all files' blocks, including those of unlinked files, never exceeds the highest capacity that was set.
-//! - A freed block stays in the pool for reuse. The allocator has several heaps and cannot move free memory between them, so
-//!   returning blocks to it would let the process grow beyond the capacity.
+//! - The total size of all files' blocks, including those of unlinked files, never exceeds the highest
+//!   capacity that was set.
+//! - A freed block stays in the pool for reuse. The allocator has several heaps and cannot move free memory
+//!   between them, so returning blocks to it would let the process grow beyond the capacity.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +21,8 @@ use redb::{BackendError, StorageBackend};
 
 use super::{Capacity, DirLock, Disk, DiskFile, parent};
 
-/// The size of the blocks in which files allocate memory. It is large enough that the blocks of a gigabyte file can be freed in
-/// a millisecond.
+/// The size of the blocks in which files allocate memory. It is large enough that the blocks of a gigabyte
+/// file can be freed in a millisecond.
 const BLOCK_BYTES: usize = 64 * 1024;
 
 const NOT_POISONED: &str = "no code panics while it holds this lock";
@@ -46,8 +47,9 @@ struct Names {
 struct Pool {
     /// The current capacity, from which the free space is computed.
     capacity_bytes: u64,
-    /// The highest capacity that was ever set. Writes are checked against this limit instead of `capacity_bytes`, because writes
-    /// that were admitted before the capacity was lowered must still succeed.
+    /// The highest capacity that was ever set. Writes are checked against this limit instead of
+    /// `capacity_bytes`, because writes that were admitted before the capacity was lowered must still
+    /// succeed.
     ceiling_bytes: u64,
     used_bytes: u64,
     freed: Vec<Block>,
@@ -76,7 +78,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Returns the memory that this file system has allocated: the blocks in use, plus the freed blocks that it keeps for reuse.
+    /// Returns the memory that this file system has allocated: the blocks in use, plus the freed blocks that
+    /// it keeps for reuse.
     pub fn held_bytes(&self) -> u64 {
         let pool = lock(&self.pool);
         pool.used_bytes + (pool.freed.len() * BLOCK_BYTES) as u64
@@ -199,7 +202,8 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// A handle to an in-memory file. The file's blocks are freed once it is unlinked and its last handle is dropped.
+/// A handle to an in-memory file. The file's blocks are freed once it is unlinked and its last handle is
+/// dropped.
 #[derive(Clone, derive_more::Debug)]
 #[debug("MemoryFile")]
 struct MemoryFile(Arc<RwLock<Content>>);
@@ -323,8 +327,8 @@ fn locate(offset: u64) -> (u64, usize) {
     (offset / BLOCK_BYTES as u64, position)
 }
 
-/// Splits the `count` bytes at `offset` at block boundaries. Each item is a block's number, the range within that block, and the
-/// matching range within the `count` bytes.
+/// Splits the `count` bytes at `offset` at block boundaries. Each item is a block's number, the range within
+/// that block, and the matching range within the `count` bytes.
 fn spans(offset: u64, count: usize) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {

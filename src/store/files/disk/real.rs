@@ -76,8 +76,8 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn write_back(&self, path: &Path, range: std::ops::Range<u64>) {
-        // Errors of this write-back can be ignored. Linux reports a failed write to every open descriptor of the file, so the
-        // writer sees it too.
+        // Errors of this write-back can be ignored. Linux reports a failed write to every open descriptor of
+        // the file, so the writer sees it too.
         if let Ok(file) = File::open(path) {
             sync_file_range(&file, range, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
                 .ok();
@@ -176,13 +176,14 @@ fn evict_cached(file: &File, offset: u64, length: u64) {
     }
 }
 
-/// An open file that is closed on a blocking thread. An async task may drop the last reference, and closing an unlinked file can
-/// block while its disk space is freed.
+/// An open file that is closed on a blocking thread. An async task may drop the last reference, and closing
+/// an unlinked file can block while its disk space is freed.
 #[derive(Debug)]
 struct OpenFile {
     file: Option<File>,
-    /// Whether the file system reports link counts, judged by a count above zero when the file was opened. Some file systems
-    /// always report zero, so there a count of zero does not mean that the file was unlinked.
+    /// Whether the file system reports link counts, judged by a count above zero when the file was opened.
+    /// Some file systems always report zero, so there a count of zero does not mean that the file was
+    /// unlinked.
     counts_links: bool,
 }
 
@@ -200,7 +201,8 @@ impl Drop for OpenFile {
     fn drop(&mut self) {
         if let Some(file) = self.file.take() {
             let counts_links = self.counts_links;
-            // An error of `free_in_steps` is ignored, because closing an unlinked file frees its remaining space.
+            // An error of `free_in_steps` is ignored, because closing an unlinked file frees its remaining
+            // space.
             runtime::hand_off(move || drop(counts_links.then(|| free_in_steps(&file))));
         }
     }

@@ -1,15 +1,17 @@
 //! Measures how long the disk takes to make a write durable, including syncs that have not finished.
 //!
-//! Syncs run through [`SyncMonitor::time`]. Writes run through [`SyncMonitor::watch`], because a write that grows a file may
-//! sync too. A hanging sync may never return, so the start time of each sync is published for other tasks to check. Callers must
-//! wrap only the disk operation, because any other work would count as disk latency.
+//! Syncs run through [`SyncMonitor::time`]. Writes run through [`SyncMonitor::watch`], because a write that
+//! grows a file may sync too. A hanging sync may never return, so the start time of each sync is published
+//! for other tasks to check. Callers must wrap only the disk operation, because any other work would count as
+//! disk latency.
 //!
-//! A freeze of the process (SIGSTOP, a paused virtual machine) adds at most `HEARTBEAT_GAP_MAX_MS` to the durations here. It is
-//! detected as a long gap between two calls of [`SyncMonitor::heartbeat`].
+//! A freeze of the process (SIGSTOP, a paused virtual machine) adds at most `HEARTBEAT_GAP_MAX_MS` to the
+//! durations here. It is detected as a long gap between two calls of [`SyncMonitor::heartbeat`].
 //!
 //! # Invariants
 //!
-//! Each file has one writer. So at most one write to it is in progress, and any sync during that write is a part of it.
+//! Each file has one writer. So at most one write to it is in progress, and any sync during that write is a
+//! part of it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -18,20 +20,22 @@ use std::time::{Duration, Instant};
 /// Time after which a sync counts as slow. No healthy disk takes as long.
 pub const SYNC_SLOW_MS: u64 = 1_000;
 
-/// A sync that takes this long counts as stalled, which makes a leader transfer its leadership. This is shorter than a client's
-/// timeout for a write, and far longer than an election or a brief burst of heavy disk load.
+/// A sync that takes this long counts as stalled, which makes a leader transfer its leadership. This is
+/// shorter than a client's timeout for a write, and far longer than an election or a brief burst of heavy
+/// disk load.
 pub const SYNC_STALLED_MS: u64 = 3_000;
 
 /// Time for which a disk still counts as stalled after a stalled sync has ended. A failing disk rarely stalls
 /// only once.
 const DISK_COOL_DOWN_MS: u64 = 30_000;
 
-/// A gap between two calls of `SyncMonitor::heartbeat` counts as running time up to this length. For the rest of a longer gap,
-/// the process is assumed to have been frozen. So a freeze adds at most this much to the measured duration of a sync.
+/// A gap between two calls of `SyncMonitor::heartbeat` counts as running time up to this length. For the rest
+/// of a longer gap, the process is assumed to have been frozen. So a freeze adds at most this much to the
+/// measured duration of a sync.
 pub(crate) const HEARTBEAT_GAP_MAX_MS: u64 = 750;
 
-/// The number of log syncs that are averaged to get the usual duration of a sync. One checkpoint slows down far fewer syncs than
-/// this, so it hardly moves the average.
+/// The number of log syncs that are averaged to get the usual duration of a sync. One checkpoint slows down
+/// far fewer syncs than this, so it hardly moves the average.
 const USUAL_SYNCS_COUNT: u32 = 256;
 
 const _: () = assert!(HEARTBEAT_GAP_MAX_MS < SYNC_SLOW_MS && SYNC_SLOW_MS < SYNC_STALLED_MS);
@@ -61,7 +65,8 @@ impl SyncedFile {
 #[derive(Debug)]
 pub struct SyncMonitor {
     clock: Mutex<RunningClock>,
-    /// For each `SyncedFile`, the `clock` time at which its current write or sync began, or 0 if none is in progress.
+    /// For each `SyncedFile`, the `clock` time at which its current write or sync began, or 0 if none is in
+    /// progress.
     since_us: [AtomicU64; 2],
     /// When the last stalled sync ended, or 0 if there was none.
     stalled_us: AtomicU64,
@@ -91,15 +96,16 @@ impl LogSyncs {
     }
 }
 
-/// A clock that leaves out the time in which the process was frozen, as by SIGSTOP. Such time shows as a long gap between two
-/// heartbeats.
+/// A clock that leaves out the time in which the process was frozen, as by SIGSTOP. Such time shows as a long
+/// gap between two heartbeats.
 #[derive(Debug)]
 struct RunningClock {
     last_heartbeat: Instant,
-    /// This clock's reading at the last heartbeat, which is the total time that the process had run unfrozen by then.
+    /// This clock's reading at the last heartbeat, which is the total time that the process had run unfrozen
+    /// by then.
     running: Duration,
-    /// The most that the clock advances after a heartbeat, until the next one. It is unlimited before heartbeats begin and after
-    /// they end.
+    /// The most that the clock advances after a heartbeat, until the next one. It is unlimited before
+    /// heartbeats begin and after they end.
     gap_max: Duration,
 }
 
@@ -115,7 +121,8 @@ impl RunningClock {
 
 impl Default for SyncMonitor {
     fn default() -> Self {
-        // Register the slow-sync counters with a value of zero, so that monitoring sees the first slow sync as an increase.
+        // Register the slow-sync counters with a value of zero, so that monitoring sees the first slow sync
+        // as an increase.
         SyncedFile::ALL.into_iter().for_each(|file| count_slow(file, 0));
         let clock =
             RunningClock { last_heartbeat: Instant::now(), running: Duration::ZERO, gap_max: Duration::MAX };
@@ -138,14 +145,14 @@ impl SyncMonitor {
         self.clock().restart(now, Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
     }
 
-    /// Tells the monitor that `heartbeat` will not be called again. From now on, all elapsed time is measured, and missing
-    /// heartbeats are not taken to mean that the process is frozen.
+    /// Tells the monitor that `heartbeat` will not be called again. From now on, all elapsed time is
+    /// measured, and missing heartbeats are not taken to mean that the process is frozen.
     pub fn end_heartbeats(&self, now: Instant) {
         self.clock().restart(now, Duration::MAX);
     }
 
-    /// Runs `write`, and marks `file` as having a write in progress until it returns. A write may sync, so this lets other tasks
-    /// detect a hanging disk.
+    /// Runs `write`, and marks `file` as having a write in progress until it returns. A write may sync, so
+    /// this lets other tasks detect a hanging disk.
     pub fn watch<T>(&self, file: SyncedFile, write: impl FnOnce() -> T) -> T {
         let _under_way = InProgress::begin(self, file);
         write()
@@ -157,8 +164,8 @@ impl SyncMonitor {
         let synced = self.watch(file, sync);
         let ended = Instant::now();
         let took = self.running(ended).saturating_sub(began);
-        // This sync may be one of several in a longer write, and `note_progress` may have restarted that write's timer during
-        // the sync. In that case, count only the time since the restart.
+        // This sync may be one of several in a longer write, and `note_progress` may have restarted that
+        // write's timer during the sync. In that case, count only the time since the restart.
         let took = self.under_way_to(file, ended).map_or(took, |last| took.min(last));
         self.seconds[file as usize].record(took);
         if file == SyncedFile::Log {
@@ -173,8 +180,8 @@ impl SyncMonitor {
         synced
     }
 
-    /// Restarts the timer of a write in progress on `file`. A write that takes several syncs calls this after one of them has
-    /// returned, so that their combined duration is not mistaken for a stalled disk.
+    /// Restarts the timer of a write in progress on `file`. A write that takes several syncs calls this after
+    /// one of them has returned, so that their combined duration is not mistaken for a stalled disk.
     pub(crate) fn note_progress(&self, file: SyncedFile, now: Instant) {
         if let Some(took) = self.under_way_to(file, now) {
             self.finish(file, took, now);
@@ -182,7 +189,8 @@ impl SyncMonitor {
         }
     }
 
-    /// The moving average of the durations of the log's syncs, in microseconds. The newest sync has a weight of one eighth.
+    /// The moving average of the durations of the log's syncs, in microseconds. The newest sync has a weight
+    /// of one eighth.
     pub fn log_average_us(&self) -> Option<u64> {
         Some(self.log_average_us.load(Ordering::Relaxed)).filter(|average| *average > 0)
     }
@@ -195,8 +203,8 @@ impl SyncMonitor {
         self.log.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Returns the file whose current write or sync has been running the longest, and for how long. Returns `None` if no write
-    /// or sync is in progress.
+    /// Returns the file whose current write or sync has been running the longest, and for how long. Returns
+    /// `None` if no write or sync is in progress.
     pub fn in_progress(&self, now: Instant) -> Option<(SyncedFile, Duration)> {
         let files = SyncedFile::ALL.into_iter();
         let times = files.filter_map(|file| Some((file, self.under_way_to(file, now)?)));
@@ -213,15 +221,15 @@ impl SyncMonitor {
         self.in_progress(now).is_some_and(|(_, time)| time >= stalled())
     }
 
-    /// Whether the disk counts as stalled. It does while a write or sync has been running for at least `SYNC_STALLED_MS`, and
-    /// for `DISK_COOL_DOWN_MS` after such an operation ends.
+    /// Whether the disk counts as stalled. It does while a write or sync has been running for at least
+    /// `SYNC_STALLED_MS`, and for `DISK_COOL_DOWN_MS` after such an operation ends.
     pub fn is_stalled(&self, now: Instant) -> bool {
         let cool_down = Duration::from_millis(DISK_COOL_DOWN_MS);
         self.hangs(now) || self.elapsed(&self.stalled_us, now).is_some_and(|since| since < cool_down)
     }
 
-    /// The time since the timestamp in `noted`, not counting time in which the process was frozen. Returns `None` if `noted` is
-    /// 0, which means unset.
+    /// The time since the timestamp in `noted`, not counting time in which the process was frozen. Returns
+    /// `None` if `noted` is 0, which means unset.
     fn elapsed(&self, noted: &AtomicU64, now: Instant) -> Option<Duration> {
         let noted = noted.load(Ordering::Acquire).checked_sub(1)?;
         Some(self.running(now).saturating_sub(Duration::from_micros(noted)))
@@ -235,8 +243,8 @@ impl SyncMonitor {
         self.clock.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Converts `now` to the timestamp that is stored in `since_us` and `stalled_us`: the running clock's microseconds plus one,
-    /// so that 0 can mean unset.
+    /// Converts `now` to the timestamp that is stored in `since_us` and `stalled_us`: the running clock's
+    /// microseconds plus one, so that 0 can mean unset.
     fn number(&self, now: Instant) -> u64 {
         u64::try_from(self.running(now).as_micros()).expect("microseconds of any uptime fit 64 bits") + 1
     }
@@ -267,8 +275,8 @@ fn stalled() -> Duration {
     Duration::from_millis(SYNC_STALLED_MS)
 }
 
-/// A guard that marks a write or sync as in progress until the guard is dropped. Using a guard ends the measurement even if redb
-/// panics on a corrupt file.
+/// A guard that marks a write or sync as in progress until the guard is dropped. Using a guard ends the
+/// measurement even if redb panics on a corrupt file.
 struct InProgress<'a> {
     syncs: &'a SyncMonitor,
     file: SyncedFile,

@@ -1,18 +1,21 @@
-//! Tracks the log indexes up to which the Raft log and the state (the state machine's database) are durable on disk. The log and
-//! the state each publish their own index here, and read the other's.
+//! Tracks the log indexes up to which the Raft log and the state (the state machine's database) are durable
+//! on disk. The log and the state each publish their own index here, and read the other's.
 //!
 //! # Invariants
 //!
-//! A durable checkpoint of the state never passes the flushed log, and the log is never purged past a durable checkpoint.
+//! A durable checkpoint of the state never passes the flushed log, and the log is never purged past a durable
+//! checkpoint.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::fsync_monitor::SyncMonitor;
 
-/// The pause between two checks of whether the log has been flushed up to a given index. It is a little shorter than an fsync.
+/// The pause between two checks of whether the log has been flushed up to a given index. It is a little
+/// shorter than an fsync.
 pub(crate) const FLUSH_POLL_INTERVAL_MS: u64 = 1;
 
-/// The log indexes up to which the log and the state are on disk. Each is stored plus one, so that 0 means none.
+/// The log indexes up to which the log and the state are on disk. Each is stored plus one, so that 0 means
+/// none.
 #[derive(Debug, Default)]
 pub struct Watermarks {
     flushed: AtomicU64,

@@ -19,16 +19,18 @@ use std::io::{self, Read, Write};
 
 use aspen_model::limits;
 
-/// The size limit of a snapshot chunk. Only a chunk with a single larger row exceeds it. The limit is small so that building a
-/// chunk usually fits into one scheduler time slice, and hardly delays client writes.
+/// The size limit of a snapshot chunk. Only a chunk with a single larger row exceeds it. The limit is small
+/// so that building a chunk usually fits into one scheduler time slice, and hardly delays client writes.
 pub(crate) const SNAPSHOT_CHUNK_MAX_BYTES: usize = 256 * 1024;
 
-/// The longest chunk that a reader accepts. It is above `SNAPSHOT_CHUNK_MAX_BYTES`, because a single large row can exceed that
-/// size. A longer declared length is treated as corruption, and no memory is allocated for it.
+/// The longest chunk that a reader accepts. It is above `SNAPSHOT_CHUNK_MAX_BYTES`, because a single large
+/// row can exceed that size. A longer declared length is treated as corruption, and no memory is allocated
+/// for it.
 pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
-/// Bytes of overhead allowed per operation in a transaction's stored reply, in addition to the data that the operation read. The
-/// assertion below uses it to check that the largest stored reply fits into a snapshot chunk.
+/// Bytes of overhead allowed per operation in a transaction's stored reply, in addition to the data that the
+/// operation read. The assertion below uses it to check that the largest stored reply fits into a snapshot
+/// chunk.
 const SESSION_OP_BYTES: usize = 32;
 
 const _: () = assert!(
@@ -113,8 +115,8 @@ impl BlockError {
     }
 }
 
-/// The totals that the trailer stores: the numbers of rows and chunks, and a checksum over the chunks' checksums. Writers and
-/// readers both accumulate them as they go.
+/// The totals that the trailer stores: the numbers of rows and chunks, and a checksum over the chunks'
+/// checksums. Writers and readers both accumulate them as they go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) rows: u64,
@@ -163,7 +165,8 @@ impl<W: Write> ChunkWriter<W> {
         &mut self.out
     }
 
-    /// Adds a row, in a new chunk if it does not fit into the open one. `encode` must append exactly `row_bytes` bytes.
+    /// Adds a row, in a new chunk if it does not fit into the open one. `encode` must append exactly
+    /// `row_bytes` bytes.
     pub(crate) fn push(&mut self, row_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         if self.chunk.len() + row_bytes > SNAPSHOT_CHUNK_MAX_BYTES {
             self.end_chunk()?;
@@ -174,8 +177,8 @@ impl<W: Write> ChunkWriter<W> {
         Ok(())
     }
 
-    /// Counts one more row, and returns the current chunk's buffer, to which the caller appends that row. It never starts a new
-    /// chunk: the caller decides where chunks end.
+    /// Counts one more row, and returns the current chunk's buffer, to which the caller appends that row. It
+    /// never starts a new chunk: the caller decides where chunks end.
     pub(crate) fn next_row(&mut self) -> &mut Vec<u8> {
         self.totals.rows += 1;
         &mut self.chunk
@@ -256,8 +259,8 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
         return Err(BlockError::malformed(part, format!("invalid length of {length} bytes")));
     }
     let checksum = read_u32(input)?;
-    // The block's length field may be corrupt, so only a limited buffer is allocated in advance. It grows further only as bytes
-    // actually arrive.
+    // The block's length field may be corrupt, so only a limited buffer is allocated in advance. It grows
+    // further only as bytes actually arrive.
     let mut block = Vec::with_capacity(length.min(2 * SNAPSHOT_CHUNK_MAX_BYTES));
     if input.take(length as u64).read_to_end(&mut block).map_err(read_error)? < length {
         return Err(BlockError::Truncated);
@@ -268,8 +271,9 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
     Ok(Some((checksum, block)))
 }
 
-/// Reads and verifies the trailer. The caller has already read its first field, a block length of 0. The trailer's totals must
-/// equal `totals`, which were counted while the chunks were read. Nothing may follow the trailer.
+/// Reads and verifies the trailer. The caller has already read its first field, a block length of 0. The
+/// trailer's totals must equal `totals`, which were counted while the chunks were read. Nothing may follow
+/// the trailer.
 pub(crate) fn read_trailer(input: &mut impl Read, totals: Totals) -> Result<(), BlockError> {
     let mut trailer = [0; TRAILER_BYTES];
     read_exact(input, &mut trailer[size_of::<u32>()..])?;

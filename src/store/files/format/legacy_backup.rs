@@ -1,4 +1,5 @@
-//! Reads backups of format 1. Releases 0.1.0 and 0.1.1 both used that format number, but with different layouts of a row.
+//! Reads backups of format 1. Releases 0.1.0 and 0.1.1 both used that format number, but with different
+//! layouts of a row.
 //!
 //! ```text
 //! 0.1.0:  key length | key | created | changed | version | lease |           value length | value
@@ -9,8 +10,9 @@
 //!
 //! # Invariants
 //! - Rows that parse in the newer layout are never converted, so a backup of 0.1.1 is never misread.
-//! - A chunk of 0.1.0 whose first row has lease 0 never parses in the newer layout. That layout demands a TTL of eight zero
-//!   bytes after lease 0. In 0.1.0, those bytes would be an empty value followed by an empty key, and no key is empty.
+//! - A chunk of 0.1.0 whose first row has lease 0 never parses in the newer layout. That layout demands a TTL
+//!   of eight zero bytes after lease 0. In 0.1.0, those bytes would be an empty value followed by an empty
+//!   key, and no key is empty.
 //! - 0.1.0 had no leases, and only its iroh client could store a lease other than 0.
 
 use super::blocks;
@@ -18,7 +20,8 @@ use super::blocks;
 /// The backup format number that releases 0.1.0 and 0.1.1 both wrote.
 pub(crate) const VERSION: u32 = 1;
 
-/// The bytes of a row's creation revision, modification revision and version. These fields are the same in both layouts.
+/// The bytes of a row's creation revision, modification revision and version. These fields are the same in
+/// both layouts.
 const HISTORY_BYTES: usize = 3 * size_of::<u64>();
 
 /// The lease ID and the TTL of a key without a lease, which are both 0.
@@ -29,11 +32,11 @@ pub fn is_old_chunk(rows: &[u8]) -> bool {
     !fits(rows, take_new_row) && fits(rows, take_old_row)
 }
 
-/// Converts backup rows from the layout of release 0.1.0 to the current layout. Returns `None` if the rows are truncated or have
-/// an empty key.
+/// Converts backup rows from the layout of release 0.1.0 to the current layout. Returns `None` if the rows
+/// are truncated or have an empty key.
 ///
-/// Each row's lease is set to 0. The lease field had no effect in 0.1.0, so the key did not expire, and with lease 0 it still
-/// does not.
+/// Each row's lease is set to 0. The lease field had no effect in 0.1.0, so the key did not expire, and with
+/// lease 0 it still does not.
 pub(crate) fn convert(mut rows: &[u8]) -> Option<Vec<u8>> {
     let mut converted = Vec::with_capacity(rows.len());
     while !rows.is_empty() {

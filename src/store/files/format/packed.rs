@@ -5,11 +5,12 @@
 //! 01  00 02 00 00  1f 61 01 00 ff e7 60 61 .. 61   512 times "a": its length, and one LZ4 block
 //! ```
 //!
-//! An empty value has no tag. Each value is compressed by itself, so its length says nothing about any other value.
+//! An empty value has no tag. Each value is compressed by itself, so its length says nothing about any other
+//! value.
 //!
 //! # Invariants
-//! - The format is on disk and on the wire, and must stay stable. The compressor's output may change with its version, so
-//!   applying a request never compresses.
+//! - The format is on disk and on the wire, and must stay stable. The compressor's output may change with its
+//!   version, so applying a request never compresses.
 //! - A compressed value is used only after a check that it expands to the original bytes.
 
 use aspen_model::limits;
@@ -23,23 +24,23 @@ const HEADER_BYTES: usize = 1 + size_of::<u32>();
 /// The shortest value that is compressed. Compressing a shorter one would save only a few bytes.
 pub(crate) const COMPRESSED_MIN_BYTES: usize = 512;
 
-/// A value is stored compressed only if that saves at least 1/N of its length, where N is this number. A smaller saving is not
-/// worth decompressing the value at each read.
+/// A value is stored compressed only if that saves at least 1/N of its length, where N is this number. A
+/// smaller saving is not worth decompressing the value at each read.
 const SAVING_MIN_DIVISOR: usize = 8;
 
 /// One byte of an LZ4 block never expands to more than this many bytes.
 const EXPANSION_MAX_FACTOR: usize = 255;
 
-/// Values of at least this length are tested first, by compressing a few small samples. If no sample shrinks, the value is left
-/// uncompressed, which saves the time and the copy of a full attempt.
+/// Values of at least this length are tested first, by compressing a few small samples. If no sample shrinks,
+/// the value is left uncompressed, which saves the time and the copy of a full attempt.
 const SAMPLED_MIN_BYTES: usize = 64 * 1024;
 
-/// The number of samples that test whether a long value is compressible. They are spread evenly over the value. If any of them
-/// shrinks enough, compression is tried on the whole value.
+/// The number of samples that test whether a long value is compressible. They are spread evenly over the
+/// value. If any of them shrinks enough, compression is tried on the whole value.
 const SAMPLES_COUNT: usize = 4;
 
-/// The length of each sample that tests whether a value is compressible. It is long enough for text to contain repetitions that
-/// LZ4 can find.
+/// The length of each sample that tests whether a value is compressible. It is long enough for text to
+/// contain repetitions that LZ4 can find.
 const SAMPLE_BYTES: usize = 4 * 1024;
 
 const _: () = assert!(SAMPLES_COUNT * SAMPLE_BYTES <= SAMPLED_MIN_BYTES);
@@ -127,7 +128,8 @@ pub(crate) fn plain(value: &[u8]) -> Vec<u8> {
     if value.is_empty() { Vec::new() } else { [&[PLAIN], value].concat() }
 }
 
-/// Compresses a value, and prefixes its tag and length. Returns `None` if it is short or does not shrink enough.
+/// Compresses a value, and prefixes its tag and length. Returns `None` if it is short or does not shrink
+/// enough.
 pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     if value.len() < COMPRESSED_MIN_BYTES {
         return None;
@@ -137,15 +139,15 @@ pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     }
     let (mut buffer, packed_bytes) = shrink(value)?;
     let packed = buffer[..packed_bytes].to_vec();
-    // Decompress the result and compare it with the original. A bug in the compressor would otherwise make all replicas store
-    // the same wrong bytes.
+    // Decompress the result and compare it with the original. A bug in the compressor would otherwise make
+    // all replicas store the same wrong bytes.
     let expanded = &mut buffer[..value.len()];
     Value::unpack(&packed).ok()?.write_to(expanded).ok()?;
     (expanded == value).then_some(packed)
 }
 
-/// Compresses `value` into a new buffer that is longer than `value`. Returns the buffer, and the length of the header and
-/// compressed data at its start. Returns `None` if compression saves too little.
+/// Compresses `value` into a new buffer that is longer than `value`. Returns the buffer, and the length of
+/// the header and compressed data at its start. Returns `None` if compression saves too little.
 fn shrink(value: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut buffer = vec![0; HEADER_BYTES + lz4_flex::block::get_maximum_output_size(value.len())];
     buffer[0] = LZ4;

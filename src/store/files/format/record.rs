@@ -1,13 +1,13 @@
 //! Encodes single values as checksummed records, and verifies and decodes such records.
 //!
-//! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the payload in postcard. Bytes
-//! that fail their checksum must never be returned. redb's own checksums do not ensure that, because redb does not verify them
-//! on each read.
+//! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the payload in
+//! postcard. Bytes that fail their checksum must never be returned. redb's own checksums do not ensure that,
+//! because redb does not verify them on each read.
 //!
 //! # Invariants
 //!
-//! The header layout must stay stable. A change to the payload's format needs a new version byte, and records of the old version
-//! must stay readable.
+//! The header layout must stay stable. A change to the payload's format needs a new version byte, and records
+//! of the old version must stay readable.
 
 use std::fmt;
 
@@ -55,7 +55,8 @@ pub enum DecodeProblem {
     /// The checksum is right, but the payload does not decode as the expected type.
     #[error("its payload cannot be decoded: {0}")]
     Payload(String),
-    /// The record passes its checksum, but is not the one expected at its place in the log. The string says what it holds.
+    /// The record passes its checksum, but is not the one expected at its place in the log. The string says
+    /// what it holds.
     #[error("it holds {0}")]
     Misplaced(String),
 }
@@ -74,7 +75,8 @@ pub fn encode_checksummed<T: Serialize>(value: &T) -> Vec<u8> {
     record
 }
 
-/// Clears `buffer` and encodes `value` into it as a checksummed record. This lets the caller reuse one buffer for many records.
+/// Clears `buffer` and encodes `value` into it as a checksummed record. This lets the caller reuse one buffer
+/// for many records.
 pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
     let mut record = std::mem::take(buffer);
     record.clear();
@@ -90,7 +92,8 @@ pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
 ///
 /// # Errors
 ///
-/// If `record` is corrupt, has a newer format than [`encode_checksummed`] writes, or does not decode as a `T`.
+/// If `record` is corrupt, has a newer format than [`encode_checksummed`] writes, or does not decode as a
+/// `T`.
 pub fn verify_and_decode<T: DeserializeOwned>(
     what: impl fmt::Display,
     record: &[u8],
@@ -106,7 +109,8 @@ fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, DecodeProblem> {
     let expected = u32::from_le_bytes(expected);
     let actual = checksum(version, payload);
     if version != VERSION {
-        // A higher version byte means a newer format only if the checksum matches. Otherwise a flipped bit may have raised it.
+        // A higher version byte means a newer format only if the checksum matches. Otherwise a flipped bit
+        // may have raised it.
         let is_newer = version > VERSION && actual == expected;
         return Err(if is_newer { DecodeProblem::Newer(version) } else { DecodeProblem::Version(version) });
     }

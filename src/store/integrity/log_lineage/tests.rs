@@ -25,7 +25,8 @@ struct Node {
 }
 
 impl Node {
-    /// Entry 0 raises the version. Each further one is a term with the value that it puts, or a blank for an empty value.
+    /// Entry 0 raises the version. Each further one is a term with the value that it puts, or a blank for an
+    /// empty value.
     async fn with(version: ClusterVersion, puts: &[(u64, &'static str)], applied_count: usize) -> Self {
         let request = |request: Request| EntryPayload::Normal(encode_request(&request).unwrap());
         let first =

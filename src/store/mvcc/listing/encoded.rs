@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! The output equals prost's encoding of a repeated field of [`aspen_model::KeyValue`]. [`field_bytes`] returns the encoded
-//! length of one element.
+//! The output equals prost's encoding of a repeated field of [`aspen_model::KeyValue`]. [`field_bytes`]
+//! returns the encoded length of one element.
 
 use aspen_model::limits;
 use bytes::BytesMut;
@@ -21,12 +21,12 @@ const VERSION: u32 = 4;
 const VALUE: u32 = 5;
 const LEASE: u32 = 6;
 
-/// The most bytes that protobuf adds to a key and its value. It covers four integers (two revisions, version and lease) and
-/// three lengths (message, key and value), each with its tag.
+/// The most bytes that protobuf adds to a key and its value. It covers four integers (two revisions, version
+/// and lease) and three lengths (message, key and value), each with its tag.
 const FRAMING_MAX_BYTES: usize = 4 * (1 + 10) + 3 * (1 + 5);
 
-// A step of a range read sizes its buffer by its byte budget, and charges `KV_OVERHEAD_BYTES` extra per key. The encoded keys
-// fit into that buffer only if this charge covers protobuf's framing.
+// A step of a range read sizes its buffer by its byte budget, and charges `KV_OVERHEAD_BYTES` extra per key.
+// The encoded keys fit into that buffer only if this charge covers protobuf's framing.
 const _: () = assert!(FRAMING_MAX_BYTES <= limits::KV_OVERHEAD_BYTES);
 
 /// The `KeyValue`s from one step of a range read, encoded as a repeated protobuf field.
@@ -42,7 +42,8 @@ impl EncodedKeys {
         Self { field, bytes: Vec::with_capacity(max_bytes), row_buffer: BytesMut::new() }
     }
 
-    /// Appends one encoded `KeyValue`. Its value comes from `row`, and is empty if `row` is `None`. Returns the length of the value.
+    /// Appends one encoded `KeyValue`. Its value comes from `row`, and is empty if `row` is `None`. Returns
+    /// the length of the value.
     pub(super) fn push(
         &mut self,
         key: &[u8],
@@ -65,8 +66,8 @@ impl EncodedKeys {
         Ok(value_bytes)
     }
 
-    /// Writes a protobuf field's tag, followed by `number`, which is the field's integer value or its length. Writes nothing if
-    /// `number` is 0, because protobuf omits fields that are zero or empty.
+    /// Writes a protobuf field's tag, followed by `number`, which is the field's integer value or its length.
+    /// Writes nothing if `number` is 0, because protobuf omits fields that are zero or empty.
     fn begin_field(&mut self, field: u32, kind: WireType, number: u64) {
         if number != 0 {
             encode_key(field, kind, &mut self.bytes);
@@ -74,9 +75,9 @@ impl EncodedKeys {
         }
     }
 
-    /// Returns the encoded bytes. If they fill less than 7/8 of their buffer, they are copied to a buffer of the exact size.
-    /// Shrinking in place could still keep a whole memory page per buffer, which adds up, because a transaction has one buffer
-    /// for each operation.
+    /// Returns the encoded bytes. If they fill less than 7/8 of their buffer, they are copied to a buffer of
+    /// the exact size. Shrinking in place could still keep a whole memory page per buffer, which adds up,
+    /// because a transaction has one buffer for each operation.
     pub(super) fn finish(self) -> Vec<u8> {
         let is_short = self.bytes.len() < self.bytes.capacity() / 8 * 7;
         if is_short { self.bytes.as_slice().to_vec() } else { self.bytes }

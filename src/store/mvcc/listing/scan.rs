@@ -1,13 +1,13 @@
-//! Iterates over the keys of a range as they were at one point in the history of changes. The scan can pause anywhere and resume
-//! later.
+//! Iterates over the keys of a range as they were at one point in the history of changes. The scan can pause
+//! anywhere and resume later.
 //!
-//! A key's row, or its tombstone if it is deleted, points to the key's last change. Each change points to the previous one. The
-//! scan follows that chain back to the last change before the point at which it reads.
+//! A key's row, or its tombstone if it is deleted, points to the key's last change. Each change points to the
+//! previous one. The scan follows that chain back to the last change before the point at which it reads.
 //!
 //! # Invariants
 //!
-//! No key has both a live row and a tombstone. A paused scan can resume on any later state, as long as the compacted revision is
-//! below the point at which the scan reads.
+//! No key has both a live row and a tombstone. A paused scan can resume on any later state, as long as the
+//! compacted revision is below the point at which the scan reads.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -27,8 +27,9 @@ pub(crate) struct Scan {
     rest: KeyRange,
     /// The point in the history at which the scan reads: it sees only the changes before this change.
     before: ChangeId,
-    /// Set if the scan paused at the first key of `rest`. To read an older version of a key, the scan walks back through that
-    /// key's changes. This is the change that the walk had reached, and at which it resumes.
+    /// Set if the scan paused at the first key of `rest`. To read an older version of a key, the scan walks
+    /// back through that key's changes. This is the change that the walk had reached, and at which it
+    /// resumes.
     followed: Option<Previous>,
 }
 
@@ -66,8 +67,9 @@ impl Scan {
         (self.rest.key, self.followed) = (key, None);
     }
 
-    /// Visits keys in order until `visit` returns false. Each key and each past change that is read decrements `rows_left`, and
-    /// the scan pauses at zero. `next` is the position just after the last change in `tables`.
+    /// Visits keys in order until `visit` returns false. Each key and each past change that is read
+    /// decrements `rows_left`, and the scan pauses at zero. `next` is the position just after the last change
+    /// in `tables`.
     pub(crate) fn run(
         &mut self,
         tables: &Tables,
@@ -78,7 +80,8 @@ impl Scan {
         self.run_with_lengths(tables, next, rows_left, |key, live, _| visit(key, live))
     }
 
-    /// Like [`Self::run`], but also passes each value's length to `visit`, if the key's row records that length.
+    /// Like [`Self::run`], but also passes each value's length to `visit`, if the key's row records that
+    /// length.
     pub(crate) fn run_with_lengths(
         &mut self,
         tables: &Tables,
@@ -115,8 +118,8 @@ impl Scan {
         Ok(Pause::Ended)
     }
 
-    /// Moves `reached` back along a key's chain of changes, to the last change before `self.before`. Returns false if
-    /// `rows_left` runs out first.
+    /// Moves `reached` back along a key's chain of changes, to the last change before `self.before`. Returns
+    /// false if `rows_left` runs out first.
     fn follow(
         &self,
         tables: &Tables,
@@ -135,11 +138,12 @@ impl Scan {
     }
 }
 
-/// An iterator over the live keys of a range, in key order. If it is created `with_deleted`, it also yields the deleted keys
-/// that still have a tombstone.
+/// An iterator over the live keys of a range, in key order. If it is created `with_deleted`, it also yields
+/// the deleted keys that still have a tombstone.
 #[expect(clippy::large_enum_variant, reason = "it lives on the stack for one scan")]
 pub(super) enum Entries {
-    /// The range is a single key. It is looked up without an iterator, so the lookup need not touch the disk if the key is in memory.
+    /// The range is a single key. It is looked up without an iterator, so the lookup need not touch the disk
+    /// if the key is in memory.
     One(Option<Entry>),
     Range {
         keys: Peekable<Rows>,
@@ -184,8 +188,8 @@ impl Entries {
 
 type Row = Result<(Slice, Slice), StateError>;
 
-/// Whether `tombstone` is to be returned before the next live key. A row that could not be read comes first, so that its error
-/// is reported.
+/// Whether `tombstone` is to be returned before the next live key. A row that could not be read comes first,
+/// so that its error is reported.
 fn comes_first(tombstone: &Row, key: Option<&Row>) -> bool {
     match (tombstone, key) {
         (Err(_), _) | (_, None) => true,

@@ -3,9 +3,9 @@
 //! # Invariants
 //!
 //! - No view of the state is held between steps, so each key counts as it is when the scan reaches it.
-//! - Memory use does not depend on the number of keys. Keys are grouped by their next path segment after the prefix. A group's
-//!   keys are adjacent, so its total is complete before the next group begins. Every total that a finished scan reports is
-//!   exact.
+//! - Memory use does not depend on the number of keys. Keys are grouped by their next path segment after the
+//!   prefix. A group's keys are adjacent, so its total is complete before the next group begins. Every total
+//!   that a finished scan reports is exact.
 
 use aspen_model::json::{DuReplyForm, KeyName, SizeForm};
 use aspen_model::{KeyRange, Revision, next_key};
@@ -25,8 +25,8 @@ const ROWS_MAX_COUNT: usize = 200;
 /// A step of the scan ends once it has read this many bytes, which takes a few milliseconds.
 const STEP_MAX_BYTES: usize = 1024 * 1024;
 
-/// The fixed cost of looking up a row, expressed in bytes. Each lookup counts this much towards `STEP_MAX_BYTES`, in addition to
-/// the row's length.
+/// The fixed cost of looking up a row, expressed in bytes. Each lookup counts this much towards
+/// `STEP_MAX_BYTES`, in addition to the row's length.
 const LOOKUP_BYTES: usize = 1024;
 
 /// A scan in progress that adds up the sizes of a prefix's keys and of their history.
@@ -63,8 +63,8 @@ impl SizeScan {
         self.rest.is_none()
     }
 
-    /// Ends the scan and returns the sizes counted so far. If the scan is not done, the reply's `stopped_at` names the key that
-    /// it had reached.
+    /// Ends the scan and returns the sizes counted so far. If the scan is not done, the reply's `stopped_at`
+    /// names the key that it had reached.
     pub fn finish(mut self) -> DuReplyForm {
         rank(&mut self.reply.prefixes, self.group);
         rank(&mut self.reply.prefixes, self.ungrouped);
@@ -152,7 +152,8 @@ fn weight(size: &SizeForm) -> u64 {
     size.bytes + size.history_bytes
 }
 
-/// Inserts `row` into `largest`, which is sorted by descending size, and keeps only the first `ROWS_MAX_COUNT` rows.
+/// Inserts `row` into `largest`, which is sorted by descending size, and keeps only the first
+/// `ROWS_MAX_COUNT` rows.
 fn rank(largest: &mut Vec<SizeForm>, row: SizeForm) {
     if weight(&row) > 0 {
         largest.insert(largest.partition_point(|other| weight(other) >= weight(&row)), row);

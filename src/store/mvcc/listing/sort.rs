@@ -1,8 +1,8 @@
 //! Lists keys in an order other than ascending by key, such as by revision or by value, in bounded memory.
 //!
-//! The sort works in passes. Each pass scans the whole range and selects the keys that come next in the requested order: as many
-//! as the request's limit allows and as fit into memory. A list that fits into memory takes one pass. A pass starts over if it
-//! has to wait for a higher memory limit.
+//! The sort works in passes. Each pass scans the whole range and selects the keys that come next in the
+//! requested order: as many as the request's limit allows and as fit into memory. A list that fits into
+//! memory takes one pass. A pass starts over if it has to wait for a higher memory limit.
 
 use std::cmp::Ordering;
 
@@ -15,18 +15,19 @@ use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 
-/// The initial memory limit for the keys that one pass of a sort selects, in bytes. `grant_memory` raises the limit. While a
-/// pass scans the range, it may hold twice the limit before it drops the keys that sort last.
+/// The initial memory limit for the keys that one pass of a sort selects, in bytes. `grant_memory` raises the
+/// limit. While a pass scans the range, it may hold twice the limit before it drops the keys that sort last.
 const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
 
 /// The most bytes of keys that one pass of a sort may select, however much memory `grant_memory` gives it.
 const LARGE_BYTES: usize = if cfg!(test) { 5 * ENTRY_BYTES } else { 32 * 1024 * 1024 };
 
-/// The memory that a sort needs for each key that it holds, in addition to the bytes of the key and its value.
+/// The memory that a sort needs for each key that it holds, in addition to the bytes of the key and its
+/// value.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 
-/// Limits the values that one step of a sort by value reads: this many bytes for each row in the step's row budget. That many
-/// bytes take about as long to read as a row.
+/// Limits the values that one step of a sort by value reads: this many bytes for each row in the step's row
+/// budget. That many bytes take about as long to read as a row.
 const ROW_BYTES: usize = 512;
 
 /// A key to be sorted, with its metadata. It includes the value only if the keys are sorted by value.
@@ -59,23 +60,24 @@ impl Order {
     }
 }
 
-/// The state of a range read that returns its keys in a requested sort order. Each pass scans the whole range and selects the
-/// keys that come next in that order.
+/// The state of a range read that returns its keys in a requested sort order. Each pass scans the whole range
+/// and selects the keys that come next in that order.
 #[derive(Clone, Debug)]
 pub(super) struct Sort {
     order: Order,
     whole: Scan,
-    /// The scan of the current pass over the whole range. It is `None` between passes, while the keys that the last pass
-    /// selected are being returned.
+    /// The scan of the current pass over the whole range. It is `None` between passes, while the keys that
+    /// the last pass selected are being returned.
     pass: Option<Scan>,
-    /// During a pass over the range, the candidate keys, unsorted. After the pass, the selected keys in reverse sort order, so
-    /// that the next key to return is the last element.
+    /// During a pass over the range, the candidate keys, unsorted. After the pass, the selected keys in
+    /// reverse sort order, so that the next key to return is the last element.
     entries: Vec<Entry>,
     entries_bytes: usize,
-    /// The last key, in sort order, that earlier passes have selected. The next pass considers only keys that sort after it.
+    /// The last key, in sort order, that earlier passes have selected. The next pass considers only keys that
+    /// sort after it.
     after: Option<KeyValue>,
-    /// The first key, in sort order, that this pass has dropped for lack of memory or because of the request's limit. Keys that
-    /// sort after it are ignored for the rest of the pass.
+    /// The first key, in sort order, that this pass has dropped for lack of memory or because of the
+    /// request's limit. Keys that sort after it are ignored for the rest of the pass.
     cutoff: Option<KeyValue>,
     max_bytes: usize,
     needs_memory: bool,
@@ -109,8 +111,8 @@ impl Sort {
         (self.max_bytes, self.needs_memory) = (LARGE_BYTES.min(bytes / 2), false);
     }
 
-    /// Continues the current pass, which scans the whole range to select the next keys in sort order, at most `wanted` of them.
-    /// Returns whether the pass is complete.
+    /// Continues the current pass, which scans the whole range to select the next keys in sort order, at most
+    /// `wanted` of them. Returns whether the pass is complete.
     pub(super) fn select(
         &mut self,
         source: &Source<'_>,
@@ -183,8 +185,9 @@ impl Sort {
         }
     }
 
-    /// Sorts the collected keys and keeps only the first ones: at most `wanted`, and no more than fit into the sort's memory
-    /// limit. The first key is kept even if it alone exceeds that limit. The first key that is dropped becomes `cutoff`.
+    /// Sorts the collected keys and keeps only the first ones: at most `wanted`, and no more than fit into
+    /// the sort's memory limit. The first key is kept even if it alone exceeds that limit. The first key that
+    /// is dropped becomes `cutoff`.
     fn prune(&mut self, wanted: usize) {
         self.entries.sort_unstable_by(|(left, _), (right, _)| self.order.compare(left, right));
         let mut kept = 0;

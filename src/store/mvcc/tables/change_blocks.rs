@@ -1,5 +1,6 @@
-//! Records the changes that checkpoints write, so that a defragmentation can replay them on its copy of the state. The changes
-//! are encoded as checksummed blocks, which are later applied to the copy in any number of transactions.
+//! Records the changes that checkpoints write, so that a defragmentation can replay them on its copy of the
+//! state. The changes are encoded as checksummed blocks, which are later applied to the copy in any number of
+//! transactions.
 //!
 //! A block is read only by the process that encoded it, so the encoding may change.
 
@@ -17,11 +18,11 @@ use crate::mvcc::table::Table;
 
 #[derive(Serialize, Deserialize)]
 enum Block {
-    /// Some tables are replaced or emptied, as in a restore. The array is indexed by table. Each element is the number of the
-    /// table that supplies the rows from now on, or `None` if the table is emptied.
+    /// Some tables are replaced or emptied, as in a restore. The array is indexed by table. Each element is
+    /// the number of the table that supplies the rows from now on, or `None` if the table is emptied.
     Moves([Option<u8>; Table::COUNT]),
-    /// Changes to one table: the table's number, and a list of keys. Each key comes with its new row, or with `None` if the row
-    /// is removed.
+    /// Changes to one table: the table's number, and a list of keys. Each key comes with its new row, or with
+    /// `None` if the row is removed.
     Rows(u8, Vec<(Bytes, Option<Bytes>)>),
 }
 

@@ -1,5 +1,5 @@
-//! A layer of changed rows in memory. It keeps several versions of a row, so one thread can write while others read the rows as
-//! they were after an earlier write.
+//! A layer of changed rows in memory. It keeps several versions of a row, so one thread can write while
+//! others read the rows as they were after an earlier write.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,13 +13,14 @@ use crate::mvcc::table::Table;
 /// The memory that a changed row takes in addition to the bytes of its key and its value.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// The versions of a row, the oldest first. Each is the number of the write that made it, and the value, which is `None` for a
-/// removal.
+/// The versions of a row, the oldest first. Each is the number of the write that made it, and the value,
+/// which is `None` for a removal.
 pub(super) type Versions = SmallVec<[(u64, Option<Bytes>); 1]>;
 
 type Changes = BTreeMap<Bytes, Versions>;
 
-/// A set of changed rows in memory, sorted by key within each table. A row can have one version for each write.
+/// A set of changed rows in memory, sorted by key within each table. A row can have one version for each
+/// write.
 #[derive(Default)]
 pub(super) struct Layer {
     tables: RwLock<[Changes; Table::COUNT]>,

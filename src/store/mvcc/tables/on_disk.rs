@@ -1,5 +1,5 @@
-//! Reads and writes table rows in a redb database on disk. Long rows are split in two when they are written, if the table and
-//! the database's format allow that, and are joined again when they are read.
+//! Reads and writes table rows in a redb database on disk. Long rows are split in two when they are written,
+//! if the table and the database's format allow that, and are joined again when they are read.
 
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::mvcc::table::Table;
 
 /// The bytes of a key or a row on disk.
 pub(crate) enum DiskSlice {
-    /// Bytes borrowed from a database page. They keep the read transaction open, so they must not be held for long.
+    /// Bytes borrowed from a database page. They keep the read transaction open, so they must not be held for
+    /// long.
     Page(OwnedAccessGuard<Raw>),
     /// A copy of a long row, joined from the two parts in which it is stored.
     Joined(Bytes),
@@ -36,8 +37,9 @@ impl Deref for DiskSlice {
     }
 }
 
-/// Reassembles a table's long rows, which are stored in two parts (`split_rows.rs`). The first part, called the body, is in a
-/// companion table on disk. This holds the table's identifier, and its companion table if it has one.
+/// Reassembles a table's long rows, which are stored in two parts (`split_rows.rs`). The first part, called
+/// the body, is in a companion table on disk. This holds the table's identifier, and its companion table if
+/// it has one.
 #[derive(Clone)]
 struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
 
@@ -88,14 +90,15 @@ impl DoubleEndedIterator for DiskRows {
 
 /// All tables on disk, opened in one read transaction.
 pub(crate) struct DiskTables {
-    // This field is declared before `_database`, so that the read transaction ends before the database closes.
+    // This field is declared before `_database`, so that the read transaction ends before the database
+    // closes.
     tables: Vec<(ReadOnlyTable<Raw, Raw>, Bodies)>,
     _database: Arc<dyn Send + Sync>,
 }
 
 impl DiskTables {
-    /// Opens the tables as of the database's newest commit. `keeps_open` must own the database. The result stores `keeps_open`,
-    /// so that the database stays open while the tables are in use.
+    /// Opens the tables as of the database's newest commit. `keeps_open` must own the database. The result
+    /// stores `keeps_open`, so that the database stays open while the tables are in use.
     pub(crate) fn open(
         database: &Database,
         keeps_open: Arc<dyn Send + Sync>,
@@ -154,8 +157,9 @@ impl<'t> OpenTable<'t> {
         Ok(Self { table, rows: open(table.name())?, bodies })
     }
 
-    /// Writes changes to this table. `changes` must pass every change, in key order, to the callback that it is given. `changes`
-    /// is called twice. The first call writes the keys up to the table's last key, and the second appends the keys after it.
+    /// Writes changes to this table. `changes` must pass every change, in key order, to the callback that it
+    /// is given. `changes` is called twice. The first call writes the keys up to the table's last key, and
+    /// the second appends the keys after it.
     pub(super) fn write(
         &mut self,
         changes: impl Fn(VisitChange<'_>) -> Result<(), StateError>,
@@ -187,8 +191,8 @@ impl<'t> OpenTable<'t> {
         }
     }
 
-    /// Appends rows at the end of the table. `rows` supplies them by calling the callback that it is given. Their keys must
-    /// ascend, and must be greater than all existing keys.
+    /// Appends rows at the end of the table. `rows` supplies them by calling the callback that it is given.
+    /// Their keys must ascend, and must be greater than all existing keys.
     fn append<T>(
         &mut self,
         rows: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), StateError>) -> Result<T, StateError>,
@@ -231,8 +235,8 @@ pub(crate) fn write_changes(
     Ok(())
 }
 
-/// Verifies sorted rows and appends them to a table, until `rows` ends or the appended rows reach `max_bytes`. Returns the
-/// number of rows appended, and whether `rows` may have more.
+/// Verifies sorted rows and appends them to a table, until `rows` ends or the appended rows reach
+/// `max_bytes`. Returns the number of rows appended, and whether `rows` may have more.
 pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     transaction: &WriteTransaction,
     table: Table,
@@ -255,8 +259,8 @@ pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     })
 }
 
-/// Converts an error from appending a row into a `StateError`. A key that is out of order is reported as corruption: it means
-/// that the database being copied has a misplaced page.
+/// Converts an error from appending a row into a `StateError`. A key that is out of order is reported as
+/// corruption: it means that the database being copied has a misplaced page.
 fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
     match error {
         CursorError::Storage(error) => StateError::database(error),

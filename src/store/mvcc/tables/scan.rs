@@ -13,12 +13,12 @@ use super::spill::unreadable;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// How many rows a scan copies from a layer of changes each time that it takes the layer's lock. The number is small, because
-/// the lock blocks the writer.
+/// How many rows a scan copies from a layer of changes each time that it takes the layer's lock. The number
+/// is small, because the lock blocks the writer.
 const SCAN_ROWS: usize = 64;
 
-/// Iterates in key order over the changed rows in a key range, from one layer in memory or from its temporary file. It sees the
-/// rows as they were after one given write.
+/// Iterates in key order over the changed rows in a key range, from one layer in memory or from its temporary
+/// file. It sees the rows as they were after one given write.
 pub(super) struct Scan {
     copied: VecDeque<(Bytes, Option<Bytes>)>,
     /// The part of the range whose rows this scan has not yet copied into its buffer, if any.
@@ -42,7 +42,8 @@ impl Scan {
         Self { copied: VecDeque::new(), rest: Some(Rest::Spilled(Box::new(rows))) }
     }
 
-    /// Copies the next rows into the scan's buffer if the buffer is empty. Call this before [`Self::next_key`].
+    /// Copies the next rows into the scan's buffer if the buffer is empty. Call this before
+    /// [`Self::next_key`].
     pub(super) fn refill(&mut self) -> Result<(), StateError> {
         while self.copied.is_empty()
             && let Some(rest) = self.rest.take()

@@ -1,5 +1,5 @@
-//! Manages the set of tables in a state database. It records the format number, creates and replaces tables, and deletes the
-//! replaced ones.
+//! Manages the set of tables in a state database. It records the format number, creates and replaces tables,
+//! and deletes the replaced ones.
 
 use redb::{
     Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, TableError, TableHandle,
@@ -13,14 +13,17 @@ use crate::mvcc::table::Table;
 
 pub(super) type Raw = &'static [u8];
 
-/// The format number of a database that never splits a row into two parts. Release 0.1.1 uses this layout, but neither writes
-/// nor checks a format number. The number is 2 because format 1 belongs to release 0.1.0, whose tables have other names.
+/// The format number of a database that never splits a row into two parts. Release 0.1.1 uses this layout,
+/// but neither writes nor checks a format number. The number is 2 because format 1 belongs to release 0.1.0,
+/// whose tables have other names.
 const WHOLE_ROWS_FORMAT: u32 = 2;
 
-/// The newest database format. It may store a long row in two parts, using the additional tables of [`super::split_rows`].
+/// The newest database format. It may store a long row in two parts, using the additional tables of
+/// [`super::split_rows`].
 const SPLIT_ROWS_FORMAT: u32 = 3;
 
-/// The table that holds the database's format number. It is not part of the replicated state. Must stay stable.
+/// The table that holds the database's format number. It is not part of the replicated state. Must stay
+/// stable.
 const FORMAT_TABLE: TableDefinition<(), u32> = TableDefinition::new("format");
 
 /// The name prefix of tables that were replaced and wait to be deleted. They are no part of the state.
@@ -57,7 +60,8 @@ pub(crate) fn create_all(transaction: &WriteTransaction) -> Result<(), StateErro
     create_in_format(transaction, WHOLE_ROWS_FORMAT)
 }
 
-/// Upgrades a database to the newest format, in which long rows may be stored in two parts. Existing rows are not rewritten.
+/// Upgrades a database to the newest format, in which long rows may be stored in two parts. Existing rows are
+/// not rewritten.
 pub(crate) fn raise_format(transaction: &WriteTransaction) -> Result<(), StateError> {
     if writes_split_rows(transaction)? { Ok(()) } else { create_in_format(transaction, SPLIT_ROWS_FORMAT) }
 }
@@ -73,14 +77,15 @@ fn create_missing(transaction: &WriteTransaction, splits_rows: bool) -> Result<(
     names.try_for_each(|name| transaction.open_table(named(name)).map(drop).map_err(StateError::database))
 }
 
-/// The names of the database tables that store one table of the state: the table itself, and possibly a second one for the first
-/// parts of long rows.
+/// The names of the database tables that store one table of the state: the table itself, and possibly a
+/// second one for the first parts of long rows.
 fn names_of(table: Table, splits_rows: bool) -> impl Iterator<Item = &'static str> {
     [table.name()].into_iter().chain(bodies_of(table).filter(|_| splits_rows))
 }
 
-/// Replaces or empties tables by renaming them, as for a restore. For each table, `below` names the table that supplies its rows
-/// from now on, or `None` to empty it. Replaced tables are only marked as discarded, and their rows are deleted later.
+/// Replaces or empties tables by renaming them, as for a restore. For each table, `below` names the table
+/// that supplies its rows from now on, or `None` to empty it. Replaced tables are only marked as discarded,
+/// and their rows are deleted later.
 pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Result<(), StateError> {
     if *below == SAME_BELOW {
         return Ok(());
@@ -115,8 +120,8 @@ pub(crate) fn has_discarded(database: &Database) -> Result<bool, StateError> {
     Ok(names.any(|handle| handle.name().starts_with(DISCARDED)))
 }
 
-/// Deletes up to `max_rows` rows from one discarded table, that is, a table that was replaced and awaits deletion. Deletes the
-/// table itself once it is empty. Returns whether there was such a table.
+/// Deletes up to `max_rows` rows from one discarded table, that is, a table that was replaced and awaits
+/// deletion. Deletes the table itself once it is empty. Returns whether there was such a table.
 pub(crate) fn sweep(transaction: &WriteTransaction, max_rows: usize) -> Result<bool, StateError> {
     let mut names = transaction.list_tables().map_err(StateError::database)?;
     let Some(name) = names.find(|handle| handle.name().starts_with(DISCARDED)) else { return Ok(false) };

@@ -1,31 +1,33 @@
 //! Stores rows that are a little longer than a page in two parts, to save disk space.
 //!
-//! redb gives a long row a page of its own, whose size is a power of two, so a value of 4 KiB would take 8 KiB. Such a row is
-//! therefore split. Its first part, called the body, exactly fills a page of a second table. The rest stays in the row's own
-//! table, prefixed with `MARKER`, and shares a page with other rows. Only rows of `Table::Changes` and `Table::StagedChanges`
-//! are split.
+//! redb gives a long row a page of its own, whose size is a power of two, so a value of 4 KiB would take 8
+//! KiB. Such a row is therefore split. Its first part, called the body, exactly fills a page of a second
+//! table. The rest stays in the row's own table, prefixed with `MARKER`, and shares a page with other rows.
+//! Only rows of `Table::Changes` and `Table::StagedChanges` are split.
 //!
 //! # Invariants
 //!
-//! A row has a body if and only if its stored bytes begin with the marker. Code above the tables on disk sees only complete rows.
+//! A row has a body if and only if its stored bytes begin with the marker. Code above the tables on disk sees
+//! only complete rows.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::table::Table;
 
-/// The prefix that marks a stored row as split: the row's first part is in a second table. No ordinary checksummed row begins
-/// with these bytes, because they are not a valid postcard length. Must stay stable.
+/// The prefix that marks a stored row as split: the row's first part is in a second table. No ordinary
+/// checksummed row begins with these bytes, because they are not a valid postcard length. Must stay stable.
 const MARKER: [u8; 16] = [0xff; 16];
 
 /// The size of the smallest redb page.
 const PAGE_BYTES: usize = 4096;
 
-/// The bytes that a redb page with a single row needs in addition to the row's value: the page header, two lengths and the key.
+/// The bytes that a redb page with a single row needs in addition to the row's value: the page header, two
+/// lengths and the key.
 const PAGE_OVERHEAD_BYTES: usize = 12 + ChangeId::KEY_BYTES;
 
-/// The name of the companion table that holds the first parts (bodies) of `table`'s long rows. Returns `None` if `table` never
-/// splits its rows. The names must stay stable.
+/// The name of the companion table that holds the first parts (bodies) of `table`'s long rows. Returns `None`
+/// if `table` never splits its rows. The names must stay stable.
 pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
     match table {
         Table::Changes => Some("change_bodies"),
@@ -34,8 +36,8 @@ pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
     }
 }
 
-/// Splits a long row into a first part that exactly fills a page, and the rest prefixed with `MARKER`. A row is split if that
-/// saves space, or if it happens to begin with `MARKER`. Otherwise this returns `None`.
+/// Splits a long row into a first part that exactly fills a page, and the rest prefixed with `MARKER`. A row
+/// is split if that saves space, or if it happens to begin with `MARKER`. Otherwise this returns `None`.
 pub(super) fn split(row: &[u8]) -> Option<(&[u8], Vec<u8>)> {
     let page_bytes = (row.len() + PAGE_OVERHEAD_BYTES).next_power_of_two() / 2;
     let body_bytes = page_bytes.saturating_sub(PAGE_OVERHEAD_BYTES);
@@ -49,8 +51,8 @@ pub(super) fn rest_of(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(&MARKER)
 }
 
-/// Joins the two parts of a row in `buffer`, and returns the complete row. If the row previously joined in `buffer` has been
-/// dropped, its memory is reused.
+/// Joins the two parts of a row in `buffer`, and returns the complete row. If the row previously joined in
+/// `buffer` has been dropped, its memory is reused.
 pub(super) fn join(buffer: &mut BytesMut, body: &[u8], rest: &[u8]) -> Bytes {
     buffer.reserve(body.len() + rest.len());
     buffer.extend_from_slice(body);

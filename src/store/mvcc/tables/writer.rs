@@ -1,5 +1,5 @@
-//! Writes each request's changes to the in-memory layers above the tables on disk. It can roll a request back, and can freeze
-//! the changes for a checkpoint to write to disk.
+//! Writes each request's changes to the in-memory layers above the tables on disk. It can roll a request
+//! back, and can freeze the changes for a checkpoint to write to disk.
 
 use std::sync::Arc;
 
@@ -12,11 +12,12 @@ use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// Size of the shared buffers into which keys and short rows are copied. A buffer is freed when its last slice is dropped.
+/// Size of the shared buffers into which keys and short rows are copied. A buffer is freed when its last
+/// slice is dropped.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// The most rows in a request's undo list. If a request writes more rows, a rollback instead searches all of the newest
-/// in-memory layer for the request's changes.
+/// The most rows in a request's undo list. If a request writes more rows, a rollback instead searches all of
+/// the newest in-memory layer for the request's changes.
 const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 
 /// The only writer of the tables. A view that is taken from it sees all earlier writes, and no later ones.
@@ -24,31 +25,33 @@ const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 pub(crate) struct TableWriter {
     #[deref]
     tables: Tables,
-    /// The undo list: the rows written since the last [`Self::begin`], each as table, key and write number. It holds at most
-    /// `WRITTEN_MAX_COUNT` rows, and omits rows that go to a large write's own layer.
+    /// The undo list: the rows written since the last [`Self::begin`], each as table, key and write number.
+    /// It holds at most `WRITTEN_MAX_COUNT` rows, and omits rows that go to a large write's own layer.
     written: Vec<(Table, Bytes, u64)>,
-    /// Whether a batch of log entries is only partly applied to the tables, because it is in progress or has failed.
+    /// Whether a batch of log entries is only partly applied to the tables, because it is in progress or has
+    /// failed.
     is_partial: bool,
-    /// The unused end of the shared buffer into which keys and short rows are copied. Clients' values are not copied there,
-    /// because a reply that refers to one value would keep the whole buffer in memory.
+    /// The unused end of the shared buffer into which keys and short rows are copied. Clients' values are not
+    /// copied there, because a reply that refers to one value would keep the whole buffer in memory.
     block: BytesMut,
     /// A reusable buffer in which `put_header` encodes a row.
     row: Vec<u8>,
-    /// Where writes that are too large for memory create temporary files for their changes. If it is `None`, all changes stay in
-    /// memory.
+    /// Where writes that are too large for memory create temporary files for their changes. If it is `None`,
+    /// all changes stay in memory.
     spill_area: Option<SpillArea>,
     placement: Placement,
     /// Whether the current request must not move its changes to a temporary file.
     stays_in_memory: bool,
 }
 
-/// Whether the changes since the last savepoint share the newest in-memory layer with earlier changes, or have their own layer.
+/// Whether the changes since the last savepoint share the newest in-memory layer with earlier changes, or
+/// have their own layer.
 #[derive(Clone, Copy)]
 enum Placement {
     /// The changes share the newest layer with earlier changes, which take `earlier_bytes` of memory.
     Shared { earlier_bytes: usize },
-    /// The changes have the newest layer to themselves. Whenever that layer exceeds the memory threshold, its contents are moved
-    /// to a temporary file.
+    /// The changes have the newest layer to themselves. Whenever that layer exceeds the memory threshold, its
+    /// contents are moved to a temporary file.
     OwnLayer,
 }
 
@@ -68,7 +71,8 @@ impl Default for TableWriter {
 }
 
 impl TableWriter {
-    /// Creates a writer for the tables in `disk`. Its changes stay in memory until a checkpoint writes them to disk.
+    /// Creates a writer for the tables in `disk`. Its changes stay in memory until a checkpoint writes them
+    /// to disk.
     pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
         Self::over(OnDisk::There(disk))
     }
@@ -92,19 +96,20 @@ impl TableWriter {
         Self { spill_area: Some(area), ..self }
     }
 
-    /// The memory that the changes of one write, or of one batch of small writes, may take. Beyond this, a large write moves its
-    /// changes to a temporary file. Returns `usize::MAX` if this writer uses no temporary files.
+    /// The memory that the changes of one write, or of one batch of small writes, may take. Beyond this, a
+    /// large write moves its changes to a temporary file. Returns `usize::MAX` if this writer uses no
+    /// temporary files.
     pub(crate) fn spill_threshold_bytes(&self) -> usize {
         self.spill_area.as_ref().map_or(usize::MAX, |area| area.threshold_bytes)
     }
 
-    /// Limits the memory of a large write by moving its changes to a temporary file. The changes since the last savepoint then
-    /// take at most about twice `spill_threshold_bytes`. A write must call this between rows if its changes can be much larger
-    /// than its request, as when it deletes a range.
+    /// Limits the memory of a large write by moving its changes to a temporary file. The changes since the
+    /// last savepoint then take at most about twice `spill_threshold_bytes`. A write must call this between
+    /// rows if its changes can be much larger than its request, as when it deletes a range.
     ///
-    /// The rows up to the threshold stay in the in-memory layer that they share with earlier writes. Later rows get a layer of
-    /// their own, and only that layer is moved to the file. So a rollback can drop that layer together with the file, and never
-    /// has to edit the file.
+    /// The rows up to the threshold stay in the in-memory layer that they share with earlier writes. Later
+    /// rows get a layer of their own, and only that layer is moved to the file. So a rollback can drop that
+    /// layer together with the file, and never has to edit the file.
     ///
     /// After an error, the caller must roll the request back.
     pub(crate) fn spill_if_full(&mut self) -> Result<(), StateError> {
@@ -137,9 +142,9 @@ impl TableWriter {
         self.placement = Placement::Shared { earlier_bytes: self.tables.layers[0].layer.bytes() };
     }
 
-    /// Applies a batch of log entries by running `apply`. If `apply` fails or panics, the tables are left permanently with a
-    /// partly applied batch. They must then be neither shown to readers nor checkpointed. The error `NotInMemory` is the
-    /// exception: it means that nothing has changed.
+    /// Applies a batch of log entries by running `apply`. If `apply` fails or panics, the tables are left
+    /// permanently with a partly applied batch. They must then be neither shown to readers nor checkpointed.
+    /// The error `NotInMemory` is the exception: it means that nothing has changed.
     pub(crate) fn batch<T>(
         &mut self,
         apply: impl FnOnce(&mut Self) -> Result<T, StateError>,
@@ -151,12 +156,14 @@ impl TableWriter {
         applied
     }
 
-    /// Whether a batch of log entries is only partly applied to the tables, because it has failed or is still in progress.
+    /// Whether a batch of log entries is only partly applied to the tables, because it has failed or is still
+    /// in progress.
     pub(crate) fn is_partial(&self) -> bool {
         self.is_partial
     }
 
-    /// Runs `work` without access to the disk. A read that needs the disk fails with `NotInMemory` instead of blocking.
+    /// Runs `work` without access to the disk. A read that needs the disk fails with `NotInMemory` instead of
+    /// blocking.
     pub(crate) fn without_disk<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let in_memory = self.tables.in_memory().disk;
         let disk = std::mem::replace(&mut self.tables.disk, in_memory);
@@ -229,8 +236,9 @@ impl TableWriter {
         }
     }
 
-    /// Replaces whole tables. For each pair `(table, source)`, `table` gets the rows of `source`, and `source` becomes empty. If
-    /// `source` is `None`, `table` is emptied. This takes constant time, and cannot be undone.
+    /// Replaces whole tables. For each pair `(table, source)`, `table` gets the rows of `source`, and
+    /// `source` becomes empty. If `source` is `None`, `table` is emptied. This takes constant time, and
+    /// cannot be undone.
     pub(crate) fn replace(&mut self, replaced: &[(Table, Option<Table>)]) {
         let mut below = SAME_BELOW;
         for (table, by) in replaced {
@@ -253,24 +261,24 @@ impl TableWriter {
         unsaved.map(StackedLayer::memory_bytes).sum()
     }
 
-    /// Like [`Self::unsaved_bytes`], but excludes the oldest oversized layer, if there is one. A layer of changes is oversized
-    /// if a single batch of log entries made it far larger than usual. Checkpointing it takes seconds, and other writes must
-    /// continue meanwhile.
+    /// Like [`Self::unsaved_bytes`], but excludes the oldest oversized layer, if there is one. A layer of
+    /// changes is oversized if a single batch of log entries made it far larger than usual. Checkpointing it
+    /// takes seconds, and other writes must continue meanwhile.
     pub(crate) fn backlog_bytes(&self) -> usize {
         let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
         self.unsaved_bytes() - oversized.map_or(0, StackedLayer::memory_bytes)
     }
 
-    /// Marks the newest layer of changes as oversized, so that `backlog_bytes` can exclude it, and starts a new layer. Call this
-    /// after a single batch of log entries has changed so much that a checkpoint is due.
+    /// Marks the newest layer of changes as oversized, so that `backlog_bytes` can exclude it, and starts a
+    /// new layer. Call this after a single batch of log entries has changed so much that a checkpoint is due.
     pub(crate) fn end_oversized_layer(&mut self) {
         Arc::make_mut(&mut self.tables.layers)[0].is_oversized = true;
         self.written.clear();
         self.push(empty_layer());
     }
 
-    /// Returns the changes that are not on disk yet, for a checkpoint to write, or `None` if there are none. Later writes go to
-    /// a new layer, so the returned changes stay fixed.
+    /// Returns the changes that are not on disk yet, for a checkpoint to write, or `None` if there are none.
+    /// Later writes go to a new layer, so the returned changes stay fixed.
     pub(crate) fn freeze(&mut self) -> Option<FrozenChanges> {
         assert!(!self.is_partial, "a checkpoint holds only complete batches");
         let layers: Vec<StackedLayer> =
@@ -285,8 +293,8 @@ impl TableWriter {
         Some(FrozenChanges { layers })
     }
 
-    /// Completes a checkpoint that has written the changes `saved`: reads now use `disk`, which contains them. The newest layer
-    /// of `saved` stays in memory as a read cache, and all older layers are dropped.
+    /// Completes a checkpoint that has written the changes `saved`: reads now use `disk`, which contains
+    /// them. The newest layer of `saved` stays in memory as a read cache, and all older layers are dropped.
     pub(crate) fn saved(&mut self, saved: &FrozenChanges, disk: Arc<DiskTables>) {
         let newest = saved.layers.last().expect("it has at least one layer");
         let mut layers = Vec::new();
@@ -314,8 +322,8 @@ impl TableWriter {
     }
 }
 
-/// Copies `bytes` into the shared buffer `block`, and returns the copy. If `block` has too little space left, it is first
-/// replaced by a new buffer.
+/// Copies `bytes` into the shared buffer `block`, and returns the copy. If `block` has too little space left,
+/// it is first replaced by a new buffer.
 fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
     if block.capacity() < bytes.len() {
         *block = BytesMut::with_capacity(BLOCK_BYTES);

@@ -1,13 +1,14 @@
 //! Migrates a data directory of release 0.1.0.
 //!
-//! 1. The new state and the new log are written beside the old files, and made durable. The new state is verified.
-//! 2. One transaction raises the format number in the metadata. This is the commit point: releases 0.1.0 and 0.1.1 refuse the
-//!    directory from then on.
+//! 1. The new state and the new log are written beside the old files, and made durable. The new state is
+//!    verified.
+//! 2. One transaction raises the format number in the metadata. This is the commit point: releases 0.1.0 and
+//!    0.1.1 refuse the directory from then on.
 //! 3. The old log and snapshots are removed, and the new state takes the name of the old one.
 //!
-//! After a crash before step 2, the old release can still run on the directory, and the next migration begins from scratch.
-//! After a later crash, the next migration continues with step 2. If the log is purged, the new state's checkpoint serves as
-//! Raft's snapshot when the node starts.
+//! After a crash before step 2, the old release can still run on the directory, and the next migration begins
+//! from scratch. After a later crash, the next migration continues with step 2. If the log is purged, the new
+//! state's checkpoint serves as Raft's snapshot when the node starts.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -31,10 +32,12 @@ use crate::types::LogId;
 use crate::wal::LOG_DIR;
 use crate::wal::import::LogImport;
 
-/// The temporary name of the migrated state's file, until that file replaces the old state file. Must stay stable.
+/// The temporary name of the migrated state's file, until that file replaces the old state file. Must stay
+/// stable.
 pub(super) const MIGRATED_STATE_FILE: &str = "state.redb.migrated";
 
-/// The format number in the metadata of release 0.1.0. Release 0.1.1 wrote the same number, although its files are different.
+/// The format number in the metadata of release 0.1.0. Release 0.1.1 wrote the same number, although its
+/// files are different.
 const OLD_FORMAT: u32 = 1;
 
 /// Page cache of the new state while it is written and verified.
@@ -43,15 +46,17 @@ const CACHE_BYTES: usize = 64 * 1024 * 1024;
 /// The stage of a directory's migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The metadata has format 1. Only the state file shows whether release 0.1.0 or 0.1.1 wrote the directory.
+    /// The metadata has format 1. Only the state file shows whether release 0.1.0 or 0.1.1 wrote the
+    /// directory.
     Old,
-    /// The migration has raised the metadata's format number, which is its commit point. The new state file has not yet replaced
-    /// the old one.
+    /// The migration has raised the metadata's format number, which is its commit point. The new state file
+    /// has not yet replaced the old one.
     Committed,
 }
 
-/// Migrates a data directory if release 0.1.0 wrote it. Returns whether a migration took place. The caller must hold the
-/// directory's lock. `report` receives a progress message every few seconds, and can return `Break` to stop the migration.
+/// Migrates a data directory if release 0.1.0 wrote it. Returns whether a migration took place. The caller
+/// must hold the directory's lock. `report` receives a progress message every few seconds, and can return
+/// `Break` to stop the migration.
 ///
 /// # Errors
 ///
@@ -81,8 +86,9 @@ pub fn migrate(
     Ok(true)
 }
 
-/// Returns the migration stage and the metadata of a directory that may need migrating. Such a directory has the old log file of
-/// release 0.1.0, or the state file of an unfinished migration. Returns `None` for any other directory.
+/// Returns the migration stage and the metadata of a directory that may need migrating. Such a directory has
+/// the old log file of release 0.1.0, or the state file of an unfinished migration. Returns `None` for any
+/// other directory.
 pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Metadata)>, StorageFault> {
     let exists = |name: &str| {
         let path = dir.join(name);
@@ -95,8 +101,8 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     let path = dir.join(METADATA_FILE);
     let metadata = match Metadata::inspect(&path, read_only::open_on(disk, &path, 0)?) {
         Ok(metadata) => metadata,
-        // If a newer release wrote the metadata, there is nothing to migrate. The format error is reported later, when the
-        // directory is opened normally.
+        // If a newer release wrote the metadata, there is nothing to migrate. The format error is reported
+        // later, when the directory is opened normally.
         Err(metadata::MetadataError::NewerFormat { .. }) => return Ok(None),
         Err(error) => return Err(error.damage_in(&path)),
     };
@@ -106,9 +112,9 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     })
 }
 
-/// Checks that the old log continues where the old state ends, and returns `None` if it does. A crash during a snapshot
-/// installation can instead leave the state ahead of the log. In that case, returns the ID of the state's last applied entry.
-/// Any other mismatch is reported as corruption.
+/// Checks that the old log continues where the old state ends, and returns `None` if it does. A crash during
+/// a snapshot installation can instead leave the state ahead of the log. In that case, returns the ID of the
+/// state's last applied entry. Any other mismatch is reported as corruption.
 pub(super) fn state_ahead_of_log(
     disk: &dyn Disk,
     dir: &Path,
@@ -166,20 +172,23 @@ fn write_new(
     progress.begin("replacing the old files", 0)
 }
 
-/// Removes the new files that a migration attempt has written. This cannot remove old data, because release 0.1.0 has no files
-/// with these names.
+/// Removes the new files that a migration attempt has written. This cannot remove old data, because release
+/// 0.1.0 has no files with these names.
 fn remove_new(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let state = dir.join(MIGRATED_STATE_FILE);
     disk::remove_if_there(disk, &state)?;
-    // The directory is synced, because a file system may free the removed file's space only once the removal is durable.
+    // The directory is synced, because a file system may free the removed file's space only once the removal
+    // is durable.
     disk.sync_dir(disk::parent(&state))?;
     remove_files(disk, &dir.join(LOG_DIR))
 }
 
-/// Commits the migration: raises the format number, removes the old log and snapshots, and renames the new state file over the
-/// old one. The rename comes last, so a file with the temporary name shows that the migration is unfinished.
+/// Commits the migration: raises the format number, removes the old log and snapshots, and renames the new
+/// state file over the old one. The rename comes last, so a file with the temporary name shows that the
+/// migration is unfinished.
 fn switch(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    // An interrupted migration may have raised the format number without making it durable, so the number is always written again.
+    // An interrupted migration may have raised the format number without making it durable, so the number is
+    // always written again.
     metadata::raise_format(disk, dir).map_err(io::Error::other)?;
     let state = dir.join(STATE_FILE);
     remove_files(disk, &dir.join(SNAPSHOT_DIR))?;

@@ -9,7 +9,8 @@ use crate::files::disk;
 use crate::mvcc::error::StateError;
 use crate::suggest;
 
-/// Returns advice for an operator who has a corrupt data directory of release 0.1.0: repair it with that release first.
+/// Returns advice for an operator who has a corrupt data directory of release 0.1.0: repair it with that
+/// release first.
 pub(super) fn if_corrupt(dir: &Path) -> String {
     format!(
         "Keep the directory as it is. Run `{}` with release 0.1.0, which can rebuild the state from that \
@@ -39,7 +40,8 @@ pub enum MigrationError {
          is writable and its disk is healthy, then try again"
     )]
     Write(io::Error),
-    /// The last step, which replaces the old files with the new ones, has failed. The new files are already durable.
+    /// The last step, which replaces the old files with the new ones, has failed. The new files are already
+    /// durable.
     #[error(
         "cannot complete the migration of the data of release 0.1.0: {0}. No data is lost. Check that the data \
          directory is writable and has free space, then try again: the migration continues"
@@ -62,7 +64,8 @@ impl From<io::Error> for MigrationError {
     }
 }
 
-/// Converts an error from the new, migrated state. Errors from reading the old state have the type [`StorageFault`] instead.
+/// Converts an error from the new, migrated state. Errors from reading the old state have the type
+/// [`StorageFault`] instead.
 impl From<StateError> for MigrationError {
     fn from(error: StateError) -> Self {
         match error {

@@ -1,5 +1,5 @@
-//! Reads the log of release 0.1.0. Its file, `raft.redb`, has a table of entries by index, and a table of single values such as
-//! the vote.
+//! Reads the log of release 0.1.0. Its file, `raft.redb`, has a table of entries by index, and a table of
+//! single values such as the vote.
 //!
 //! Entries, votes and log IDs have the same encoding as in this build.
 
@@ -25,8 +25,8 @@ pub(super) const OLD_LOG_FILE: &str = "raft.redb";
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const FACTS: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 
-/// The page cache size for the old log's database. The log is read once, in order, so the cache only has to hold the B-tree's
-/// inner pages.
+/// The page cache size for the old log's database. The log is read once, in order, so the cache only has to
+/// hold the B-tree's inner pages.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
 /// When the old log is copied, its entries are written to the new log in batches of about this many bytes.
@@ -35,7 +35,8 @@ const BATCH_BYTES: usize = 2 * 1024 * 1024;
 /// The Raft log of release 0.1.0, opened read-only.
 pub(super) struct OldLog {
     path: PathBuf,
-    // This field is declared before `_database`, so that the read transaction ends before the database closes.
+    // This field is declared before `_database`, so that the read transaction ends before the database
+    // closes.
     entries: ReadOnlyTable<u64, &'static [u8]>,
     _database: Database,
     pub(super) vote: Option<Vote>,
@@ -55,7 +56,8 @@ impl OldLog {
         let (vote, committed) = (fact(&path, &facts, "vote")?, fact(&path, &facts, "committed")?);
         let purged: Option<LogId> = fact(&path, &facts, "purged")?;
         let last = entries.last().map_err(|error| unreadable(&path, error))?;
-        // The table may still hold purged entries that wait to be deleted. They do not count as the log's last entry.
+        // The table may still hold purged entries that wait to be deleted. They do not count as the log's
+        // last entry.
         let last = last.filter(|(index, _)| Some(index.value()) > purged.map(|purged| purged.index));
         let last = last.map(|(index, record)| decode(&path, index.value(), record.value())).transpose()?;
         let last = last.map(|entry| entry.log_id).or(purged);
@@ -85,8 +87,8 @@ impl OldLog {
         next_index(self.last) - next_index(self.purged)
     }
 
-    /// The log ID of the entry at `index`. The last purged entry's ID is still known. Returns `None` for any other entry that is
-    /// not in the log.
+    /// The log ID of the entry at `index`. The last purged entry's ID is still known. Returns `None` for any
+    /// other entry that is not in the log.
     pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.purged.filter(|purged| purged.index >= index) {
             return Ok((purged.index == index).then_some(purged));

@@ -8,7 +8,8 @@ use super::error::MigrationError;
 /// Time between two reports about the same stage.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Counts the rows that the current stage of a migration has processed, and reports the progress at intervals.
+/// Counts the rows that the current stage of a migration has processed, and reports the progress at
+/// intervals.
 pub(super) struct Progress<'r> {
     report: &'r mut dyn FnMut(&str) -> ControlFlow<()>,
     stage: &'static str,
@@ -22,15 +23,15 @@ impl<'r> Progress<'r> {
         Self { report, stage: "", done: 0, total: 0, reported_at: Instant::now() }
     }
 
-    /// Begins a stage of the migration, and reports it. `total` is the number of rows that the stage will process, or 0 if they
-    /// are not counted.
+    /// Begins a stage of the migration, and reports it. `total` is the number of rows that the stage will
+    /// process, or 0 if they are not counted.
     pub(super) fn begin(&mut self, stage: &'static str, total: u64) -> Result<(), MigrationError> {
         (self.stage, self.done, self.total) = (stage, 0, total);
         self.send()
     }
 
-    /// Counts one processed row, and reports the progress if `REPORT_INTERVAL` has passed since the last report. Fails if the
-    /// `report` callback stops the migration.
+    /// Counts one processed row, and reports the progress if `REPORT_INTERVAL` has passed since the last
+    /// report. Fails if the `report` callback stops the migration.
     pub(super) fn advance(&mut self) -> Result<(), MigrationError> {
         self.done += 1;
         if self.reported_at.elapsed() < REPORT_INTERVAL { Ok(()) } else { self.send() }

@@ -8,9 +8,9 @@
 //! | `staging` | as `data` | `staged_keys` and `staged_changes` |
 //! | `sessions`, `admissions`, `meta` | | the same rows in today's encoding |
 //!
-//! The old `history` is an undo log: the record of a change holds the key's state before that change. So the value that a change
-//! wrote comes from `data` if it is the key's last change, and otherwise from the undo record of the key's next change. A
-//! change's own undo record names its predecessor.
+//! The old `history` is an undo log: the record of a change holds the key's state before that change. So the
+//! value that a change wrote comes from `data` if it is the key's last change, and otherwise from the undo
+//! record of the key's next change. A change's own undo record names its predecessor.
 //!
 //! # Invariants
 //! Every row is verified, and passed on at once: memory does not grow with the state.
@@ -42,11 +42,12 @@ use crate::mvcc::table::Table;
 use crate::state::store::STATE_FILE;
 use crate::types::LogId;
 
-/// The page cache size for the old state's database. The cache helps because converting each key needs a lookup in the old
-/// `history` table.
+/// The page cache size for the old state's database. The cache helps because converting each key needs a
+/// lookup in the old `history` table.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
-/// The name and the number of a table of release 0.1.0. The number is the first byte that goes into each row's checksum.
+/// The name and the number of a table of release 0.1.0. The number is the first byte that goes into each
+/// row's checksum.
 #[derive(Clone, Copy)]
 struct OldTable(&'static str, u8);
 
@@ -60,8 +61,8 @@ const ADMISSIONS: OldTable = OldTable("admissions", 8);
 
 type Raw = &'static [u8];
 
-/// The header of an undo record, in which release 0.1.0 stored what a key was before a change. If the key existed then, its old
-/// row follows the header.
+/// The header of an undo record, in which release 0.1.0 stored what a key was before a change. If the key
+/// existed then, its old row follows the header.
 #[derive(Deserialize)]
 struct Undo {
     key: Bytes,
@@ -106,7 +107,8 @@ struct OldAdmitted {
 /// The state file of release 0.1.0, opened read-only.
 pub(super) struct OldState {
     path: PathBuf,
-    // This field is declared before `_database`, so that the read transaction ends before the database closes.
+    // This field is declared before `_database`, so that the read transaction ends before the database
+    // closes.
     transaction: ReadTransaction,
     _database: Database,
 }
@@ -114,7 +116,8 @@ pub(super) struct OldState {
 /// A callback that receives each converted row, with its table and its key.
 pub(super) type Sink<'s> = dyn FnMut(Table, &[u8], Vec<u8>) -> Result<(), MigrationError> + 's;
 
-/// A summary of the old state that was converted: its revision, its number of live keys, and the number of rows read.
+/// A summary of the old state that was converted: its revision, its number of live keys, and the number of
+/// rows read.
 pub(super) struct Converted {
     pub(super) revision: Revision,
     pub(super) keys: u64,
@@ -122,7 +125,8 @@ pub(super) struct Converted {
 }
 
 impl OldState {
-    /// Opens a data directory's state file as that of release 0.1.0. Returns `None` if a later release wrote the file.
+    /// Opens a data directory's state file as that of release 0.1.0. Returns `None` if a later release wrote
+    /// the file.
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, StorageFault> {
         let path = dir.join(STATE_FILE);
         if disk.exists(&path).is_ok_and(|exists| !exists) {
@@ -214,7 +218,8 @@ impl OldState {
     }
 }
 
-/// The working state for converting the state file of release 0.1.0: reads the old tables, and passes each converted row to `sink`.
+/// The working state for converting the state file of release 0.1.0: reads the old tables, and passes each
+/// converted row to `sink`.
 struct Conversion<'c, 'p, 's> {
     old: &'c OldState,
     history: ReadOnlyTable<Raw, Raw>,
@@ -222,8 +227,8 @@ struct Conversion<'c, 'p, 's> {
     sink: &'c mut Sink<'s>,
     /// The number of rows read from the old state so far.
     rows: u64,
-    /// The number of converted changes that had an undo record in the old table `history`. At the end, this must equal the
-    /// number of rows in that table.
+    /// The number of converted changes that had an undo record in the old table `history`. At the end, this
+    /// must equal the number of rows in that table.
     undone: u64,
 }
 
@@ -242,7 +247,8 @@ impl Conversion<'_, '_, '_> {
         Ok(keys)
     }
 
-    /// Converts the old versions of keys: the changes that a later change has overwritten. It runs after [`Self::keys`].
+    /// Converts the old versions of keys: the changes that a later change has overwritten. It runs after
+    /// [`Self::keys`].
     fn history(&mut self, compacted: Revision) -> Result<(), MigrationError> {
         let mut oldest = None;
         let records = self.each(HISTORY, "converting the history", |this, row, undo: Undo, value| {
@@ -264,9 +270,9 @@ impl Conversion<'_, '_, '_> {
         }
     }
 
-    /// Writes the row in `Table::Changes` for one put or delete of `key`, identified by `at`. The row links to the key's
-    /// previous change, which is looked up in the old table `history`. A delete without a record there has already been
-    /// compacted, and gets no row.
+    /// Writes the row in `Table::Changes` for one put or delete of `key`, identified by `at`. The row links
+    /// to the key's previous change, which is looked up in the old table `history`. A delete without a record
+    /// there has already been compacted, and gets no row.
     fn change(
         &mut self,
         at: ChangeId,
@@ -294,8 +300,8 @@ impl Conversion<'_, '_, '_> {
         self.put(Table::Changes, &row, &ChangeHeader { key, live, is_compressed: false, previous }, value)
     }
 
-    /// Converts the client sessions, and returns their totals. The table that orders sessions by last use is not copied. It is
-    /// rebuilt from the session rows, because those have checksums.
+    /// Converts the client sessions, and returns their totals. The table that orders sessions by last use is
+    /// not copied. It is rebuilt from the session rows, because those have checksums.
     fn sessions(&mut self) -> Result<SessionTotals, MigrationError> {
         type Stored = (SessionRow, Result<WriteReply, KvError>);
         let OldSessionTotals { count, forgotten, next_stamp, .. } = self.old.fact(b"sessions")?;
@@ -317,8 +323,8 @@ impl Conversion<'_, '_, '_> {
         Ok(totals)
     }
 
-    /// If a restore from a backup was in progress in the old state, converts its progress record and the keys that it has staged
-    /// so far.
+    /// If a restore from a backup was in progress in the old state, converts its progress record and the keys
+    /// that it has staged so far.
     fn restore(&mut self) -> Result<(), MigrationError> {
         let Some(old): Option<OldRestoring> = self.old.fact(head::RESTORING)? else { return Ok(()) };
         let OldRestoring { id, backup_revision, revision, replace, staged, last_key } = old;
@@ -337,8 +343,8 @@ impl Conversion<'_, '_, '_> {
         staged.map(drop)
     }
 
-    /// Converts the `admissions` table, which has rows for nodes, join tickets and former members. Node rows gain new fields.
-    /// The other rows keep their content, and only get a new checksum.
+    /// Converts the `admissions` table, which has rows for nodes, join tickets and former members. Node rows
+    /// gain new fields. The other rows keep their content, and only get a new checksum.
     fn admissions(&mut self) -> Result<(), MigrationError> {
         let converted = self.each(ADMISSIONS, "converting members and tickets", |this, key, (), content| {
             if key.first() != Some(&b'n') {
@@ -364,8 +370,8 @@ impl Conversion<'_, '_, '_> {
         converted.map(drop)
     }
 
-    /// Copies the rows of the `meta` table whose content needs no conversion: the applied log ID, the membership, the highest
-    /// node ID and the record of the last restore.
+    /// Copies the rows of the `meta` table whose content needs no conversion: the applied log ID, the
+    /// membership, the highest node ID and the record of the last restore.
     fn unchanged_facts(&mut self) -> Result<(), MigrationError> {
         let copied = self.each(META, "copying the log position", |this, name, (), content| match name {
             b"revisions" | b"sessions" | head::RESTORING => Ok(()),
@@ -374,8 +380,8 @@ impl Conversion<'_, '_, '_> {
         copied.map(drop)
     }
 
-    /// Verifies each row of an old table, and calls `visit` with the row's key, header and remaining bytes. Progress is reported
-    /// under the name `stage`. Returns the number of rows.
+    /// Verifies each row of an old table, and calls `visit` with the row's key, header and remaining bytes.
+    /// Progress is reported under the name `stage`. Returns the number of rows.
     fn each<H: DeserializeOwned>(
         &mut self,
         table: OldTable,

@@ -64,8 +64,8 @@ fn old_entries(log: &OldLog) -> Vec<Entry> {
     entries
 }
 
-/// Applies entries to a member up to the old state in `dir`, and compares it with the conversion of that state, which it
-/// returns.
+/// Applies entries to a member up to the old state in `dir`, and compares it with the conversion of that
+/// state, which it returns.
 fn catch_up_and_compare(mut member: TableWriter, entries: &[Entry], dir: &Path) -> TableWriter {
     let old = OldState::open(&RealDisk, dir).unwrap().unwrap();
     let mut converted = TableWriter::default();
@@ -275,7 +275,8 @@ fn a_stopped_migration_leaves_the_old_data_unchanged() {
     assert_eq!(format_of(&*disk.mount()), 1);
 }
 
-/// Changes the second to last row of a table through the database, so that the checksums of its pages stay right.
+/// Changes the second to last row of a table through the database, so that the checksums of its pages stay
+/// right.
 fn tamper<K: redb::Key + 'static>(file: PathBuf, table: &str, change: fn(Vec<u8>) -> Option<Vec<u8>>) {
     let database = Database::open(file).unwrap();
     let transaction = database.begin_write().unwrap();

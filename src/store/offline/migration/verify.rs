@@ -1,5 +1,5 @@
-//! Verifies a data directory of release 0.1.0 that is not migrated yet, without changing it. It reads everything that a
-//! migration would read.
+//! Verifies a data directory of release 0.1.0 that is not migrated yet, without changing it. It reads
+//! everything that a migration would read.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -20,7 +20,8 @@ const METADATA: &str = "whose directory it is";
 const LOG: &str = "log and votes";
 const STATE: &str = "keys, history, sessions";
 
-/// Verifies a directory that release 0.1.0 wrote, or whose migration was interrupted. Returns `None` for any other directory.
+/// Verifies a directory that release 0.1.0 wrote, or whose migration was interrupted. Returns `None` for any
+/// other directory.
 pub fn verify(dir: &Path) -> Option<Report> {
     let mut report = Report::empty(dir);
     let stage = match stage_of(&RealDisk, dir).transpose()? {

@@ -30,7 +30,8 @@ pub(crate) struct Snapshots {
     pub(crate) unfinished: Vec<PathBuf>,
 }
 
-/// Lists the complete and the unfinished snapshot files in `dir`. Both lists are empty if `dir` does not exist.
+/// Lists the complete and the unfinished snapshot files in `dir`. Both lists are empty if `dir` does not
+/// exist.
 pub(crate) fn list(dir: &Path) -> std::io::Result<Snapshots> {
     let mut snapshots = Snapshots::default();
     if !dir.exists() {

@@ -1,5 +1,5 @@
-//! Verifies the state file of a stopped node. It checks every row, and compares the stored counts of keys, leases and sessions
-//! with the actual rows.
+//! Verifies the state file of a stopped node. It checks every row, and compares the stored counts of keys,
+//! leases and sessions with the actual rows.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,8 @@ use crate::mvcc::tables::{DiskTables, TableWriter, Tables};
 use crate::types::{LogId, StoredMembership};
 use crate::wal::verify::VerifiedLog;
 
-/// A summary of a verified state file: its applied log position, revisions, key and row counts, and membership.
+/// A summary of a verified state file: its applied log position, revisions, key and row counts, and
+/// membership.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateFileSummary {
     pub(crate) applied: Option<LogId>,
@@ -55,16 +56,17 @@ pub(crate) fn verify_file_on(
     Err(damage)
 }
 
-/// What a state would hold once the rest of its log is applied: its revision, its number of keys, and the members that are to be
-/// removed.
+/// What a state would hold once the rest of its log is applied: its revision, its number of keys, and the
+/// members that are to be removed.
 pub(crate) struct Replayed {
     pub(crate) revision: Revision,
     pub(crate) keys: u64,
     pub(crate) departures: BTreeMap<NodeId, Option<NodeId>>,
 }
 
-/// Applies the rest of the log, including uncommitted entries, to the state file at `path`, and returns a summary of the result.
-/// `applied` is the last entry that the file already includes. The entries are applied in memory, so no file is changed.
+/// Applies the rest of the log, including uncommitted entries, to the state file at `path`, and returns a
+/// summary of the result. `applied` is the last entry that the file already includes. The entries are applied
+/// in memory, so no file is changed.
 pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,

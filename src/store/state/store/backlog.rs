@@ -1,9 +1,10 @@
-//! The backlog of a defragmentation: the changes that are checkpointed while it copies the state. They are kept in a temporary
-//! file until they can be added to the copy.
+//! The backlog of a defragmentation: the changes that are checkpointed while it copies the state. They are
+//! kept in a temporary file until they can be added to the copy.
 //!
 //! # Invariants
-//! The temporary file never uses the disk's last reserve, which is the free space that is kept for votes, checkpoints and a
-//! restart. If the file cannot be written, the defragmentation fails, but the checkpoint does not.
+//! The temporary file never uses the disk's last reserve, which is the free space that is kept for votes,
+//! checkpoints and a restart. If the file cannot be written, the defragmentation fails, but the checkpoint
+//! does not.
 
 use std::io;
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use crate::files::disk::{Appender, DiskFile};
 use crate::mvcc::tables::{FrozenChanges, encode_changes};
 use crate::state::disk_space::NoSpace;
 
-/// A temporary file with the changes that were checkpointed since a defragmentation began, the oldest first. The defragmentation
-/// later adds them to its copy of the state.
+/// A temporary file with the changes that were checkpointed since a defragmentation began, the oldest first.
+/// The defragmentation later adds them to its copy of the state.
 #[derive(Default)]
 pub(super) struct BacklogFile {
     /// The temporary file and its writer. They are `None` until the first changes are added.
@@ -24,8 +25,8 @@ pub(super) struct BacklogFile {
     failure: Option<Arc<io::Error>>,
 }
 
-/// A read-only view of the changes that were checkpointed during a defragmentation, up to one checkpoint. They are the first
-/// `end` bytes of a temporary file.
+/// A read-only view of the changes that were checkpointed during a defragmentation, up to one checkpoint.
+/// They are the first `end` bytes of a temporary file.
 pub(super) struct Backlog {
     pub(super) file: Option<Arc<dyn DiskFile>>,
     /// The offset in the file at which the changes end.
@@ -50,11 +51,13 @@ impl BacklogFile {
         };
         encode_changes(changes, writer)?;
         self.bytes = temporary.reader().len()?;
-        // Sync now. Otherwise the kernel would later write the dirty pages in a burst, which delays the syncs of the Raft log.
+        // Sync now. Otherwise the kernel would later write the dirty pages in a burst, which delays the syncs
+        // of the Raft log.
         temporary.reader().sync_data()
     }
 
-    /// Returns a view of all changes that were added so far. Fails if any of them could not be written to the file.
+    /// Returns a view of all changes that were added so far. Fails if any of them could not be written to the
+    /// file.
     pub(super) fn backlog(&self) -> Result<Backlog, Arc<io::Error>> {
         match &self.failure {
             Some(failure) => Err(failure.clone()),

@@ -1,5 +1,5 @@
-//! Writes a copy of the state to a temporary file, either as a backup or as a snapshot in etcd's format. Log entries continue to
-//! be applied meanwhile.
+//! Writes a copy of the state to a temporary file, either as a backup or as a snapshot in etcd's format. Log
+//! entries continue to be applied meanwhile.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::mvcc::tables::Tables;
 use crate::state::disk_space::Space;
 
 impl Store {
-    /// Prepares a backup of the state as it is now. Returns a blocking function, which the caller must run to write the backup,
-    /// and a stream that reads the backup while it is being written.
+    /// Prepares a backup of the state as it is now. Returns a blocking function, which the caller must run to
+    /// write the backup, and a stream that reads the backup while it is being written.
     pub(crate) fn begin_backup(
         self: &Arc<Self>,
         space: Arc<Space>,
@@ -34,9 +34,9 @@ impl Store {
         )
     }
 
-    /// Creates a `ReadAhead`, which speeds up a backup: it reads the values in their order on disk, and then sorts them by key
-    /// in a temporary file. Returns `None` if that would not be faster, or if the disk lacks space for both the temporary file
-    /// and the backup.
+    /// Creates a `ReadAhead`, which speeds up a backup: it reads the values in their order on disk, and then
+    /// sorts them by key in a temporary file. Returns `None` if that would not be faster, or if the disk
+    /// lacks space for both the temporary file and the backup.
     fn read_ahead(&self, space: &Arc<Space>, throttle: &SharedThrottle) -> io::Result<Option<ReadAhead>> {
         let file_bytes = self.file_bytes()?;
         let keys = self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?;
@@ -56,8 +56,8 @@ impl Store {
         space: Arc<Space>,
         export: Export,
     ) -> io::Result<(impl FnOnce() + Send + use<>, GrowingBackup)> {
-        // Unlike for a backup, measuring the size needs no timeout here. The client has already waited for the same scan of the
-        // state once, before it received the first byte.
+        // Unlike for a backup, measuring the size needs no timeout here. The client has already waited for
+        // the same scan of the state once, before it received the first byte.
         let measured = export.clone();
         self.begin_copy(
             space,

@@ -1,7 +1,8 @@
 //! Writes checkpoints, which make the applied changes in memory durable.
 //!
-//! A checkpoint first freezes the changes: it sets them apart from later ones, so that entries can be applied and read while it
-//! runs. It then waits until the log is flushed up to the last frozen entry, and writes the changes in one transaction.
+//! A checkpoint first freezes the changes: it sets them apart from later ones, so that entries can be applied
+//! and read while it runs. It then waits until the log is flushed up to the last frozen entry, and writes the
+//! changes in one transaction.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -28,17 +29,18 @@ pub(super) const CHECKPOINT_LOG_WAIT_MS: u64 = 1_000;
 /// broken.
 const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
 
-/// The most rows that one transaction deletes from a table that a restore has replaced. The restore only marks such tables as
-/// discarded, and their rows are deleted afterwards in steps.
+/// The most rows that one transaction deletes from a table that a restore has replaced. The restore only
+/// marks such tables as discarded, and their rows are deleted afterwards in steps.
 const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 
 /// The state of the checkpoint writer.
 #[derive(Default)]
 pub(super) struct Checkpointer {
-    /// The changes that the next checkpoint transaction will write, with the log index of their last entry. Later entries do not
-    /// add to them.
+    /// The changes that the next checkpoint transaction will write, with the log index of their last entry.
+    /// Later entries do not add to them.
     frozen: Option<(FrozenChanges, Option<u64>)>,
-    /// While a defragmentation runs, the temporary file that collects the changes checkpointed since it began. Otherwise `None`.
+    /// While a defragmentation runs, the temporary file that collects the changes checkpointed since it
+    /// began. Otherwise `None`.
     pub(super) backlog_file: Option<BacklogFile>,
     has_stopped: bool,
 }
@@ -57,8 +59,9 @@ impl Store {
         self.with_alarm(|| self.checkpoint_locked(&mut self.checkpointer(), log_wait))
     }
 
-    /// Frees memory before entries are applied. First closes readers' views of old tables, if they keep too much memory alive.
-    /// Then, if the changes in memory have reached their limit, writes a checkpoint and blocks until it is done.
+    /// Frees memory before entries are applied. First closes readers' views of old tables, if they keep too
+    /// much memory alive. Then, if the changes in memory have reached their limit, writes a checkpoint and
+    /// blocks until it is done.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
         let room_bytes = self.room_for_views(&self.writer());
         if self.views.retained_bytes() > room_bytes {
@@ -73,7 +76,8 @@ impl Store {
             }
             let is_saved =
                 self.checkpoint_locked(&mut checkpointer, Duration::from_millis(CHECKPOINT_LOG_WAIT_MS))?;
-            // The simulation does not retry, because the log cannot be flushed while this loop occupies the only thread.
+            // The simulation does not retry, because the log cannot be flushed while this loop occupies the
+            // only thread.
             if is_saved || checkpointer.has_stopped || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
                 break;
             }
@@ -90,8 +94,9 @@ impl Store {
             if checkpointer.has_stopped {
                 return Ok(false);
             }
-            // `frozen` is already set if an earlier checkpoint timed out while it waited for the log to be flushed. Those
-            // leftover changes are written first, and the loop then repeats for the newer ones.
+            // `frozen` is already set if an earlier checkpoint timed out while it waited for the log to be
+            // flushed. Those leftover changes are written first, and the loop then repeats for the newer
+            // ones.
             let is_leftover = checkpointer.frozen.is_some();
             if !is_leftover {
                 let mut writer = self.writer();
@@ -106,9 +111,10 @@ impl Store {
                 return Ok(false);
             }
             let handle = self.handle();
-            // Mark checkpoints as stopped until this one has finished. An error or a panic after the commit then leaves them
-            // stopped, so the same changes are never written twice. That matters if the changes include a restore: writing them
-            // again would replace the restored tables with empty ones.
+            // Mark checkpoints as stopped until this one has finished. An error or a panic after the commit
+            // then leaves them stopped, so the same changes are never written twice. That matters if the
+            // changes include a restore: writing them again would replace the restored tables with empty
+            // ones.
             checkpointer.has_stopped = true;
             if let Err(error) = handle.commit(|transaction| {
                 self.update_format(transaction)?;
@@ -128,9 +134,9 @@ impl Store {
             if !is_leftover {
                 break;
             }
-            // Switch readers' views to the newest tables now, not only after the loop. On a slow disk, the next iteration may
-            // always time out waiting for the log, and so return from this function early. The views would then never be
-            // switched, and would keep all checkpointed changes in memory.
+            // Switch readers' views to the newest tables now, not only after the loop. On a slow disk, the
+            // next iteration may always time out waiting for the log, and so return from this function early.
+            // The views would then never be switched, and would keep all checkpointed changes in memory.
             self.move_views()?;
         }
         self.watermarks.count_checkpoint();
@@ -141,8 +147,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Upgrades the database to the newest format, unless the cluster version is still `ClusterVersion::FIRST`. At that version
-    /// the old format is kept, because a downgrade to release 0.1.1 must still be possible.
+    /// Upgrades the database to the newest format, unless the cluster version is still
+    /// `ClusterVersion::FIRST`. At that version the old format is kept, because a downgrade to release 0.1.1
+    /// must still be possible.
     pub(super) fn update_format(&self, transaction: &WriteTransaction) -> Result<(), StateError> {
         match admissions::cluster_version(&self.admissions())? {
             ClusterVersion::FIRST => Ok(()),
@@ -150,9 +157,9 @@ impl Store {
         }
     }
 
-    /// Switches readers' open views to the newest tables, so that older tables can be freed. These views belong to replies and
-    /// watch events that are still being sent. A view that needs revisions which have since been compacted keeps its old tables,
-    /// unless it has expired or memory is short.
+    /// Switches readers' open views to the newest tables, so that older tables can be freed. These views
+    /// belong to replies and watch events that are still being sent. A view that needs revisions which have
+    /// since been compacted keeps its old tables, unless it has expired or memory is short.
     fn move_views(&self) -> Result<(), StateError> {
         let _moving = self.moving_views.lock().unwrap_or_else(PoisonError::into_inner);
         let open = self.views.all();
@@ -165,18 +172,20 @@ impl Store {
         Ok(())
     }
 
-    /// After a checkpoint, switches readers to the new `tables` on disk, which now contain the `written` changes.
+    /// After a checkpoint, switches readers to the new `tables` on disk, which now contain the `written`
+    /// changes.
     fn publish_checkpoint(&self, written: &FrozenChanges, tables: Arc<DiskTables>) {
         let mut writer = self.writer();
         writer.saved(written, tables);
         self.publish_tables(&writer);
     }
 
-    /// Blocks for up to `wait`, until the log is flushed up to `index`. Returns true if it is, and false on a timeout.
+    /// Blocks for up to `wait`, until the log is flushed up to `index`. Returns true if it is, and false on a
+    /// timeout.
     pub(super) fn log_reaches(&self, index: Option<u64>, wait: Duration) -> bool {
         let deadline = Instant::now() + blocking(wait);
-        // An index that is already checkpointed needs no wait either. This matters after a peer's snapshot is installed, when
-        // the state on disk can be ahead of the flushed log.
+        // An index that is already checkpointed needs no wait either. This matters after a peer's snapshot is
+        // installed, when the state on disk can be ahead of the flushed log.
         while index > self.watermarks.flushed().max(self.watermarks.checkpointed()) {
             if Instant::now() >= deadline {
                 return false;
@@ -194,8 +203,8 @@ impl Store {
         }
     }
 
-    /// Writes a checkpoint, after waiting for the log to be flushed up to the applied index. Returns a read-only view of the
-    /// checkpointed tables on disk.
+    /// Writes a checkpoint, after waiting for the log to be flushed up to the applied index. Returns a
+    /// read-only view of the checkpointed tables on disk.
     pub(super) fn saved_tables(&self) -> io::Result<Tables> {
         #[cfg(madsim)]
         if crate::testing::planted::has(crate::testing::planted::Bug::PurgePastCheckpoint) {
@@ -204,8 +213,8 @@ impl Store {
         self.checkpoint_then(|_| {})
     }
 
-    /// Like [`Self::saved_tables`], but also calls `begin` once the checkpoint is written. `begin` runs under the checkpointer's
-    /// lock, so no other checkpoint can come in between.
+    /// Like [`Self::saved_tables`], but also calls `begin` once the checkpoint is written. `begin` runs under
+    /// the checkpointer's lock, so no other checkpoint can come in between.
     pub(super) fn checkpoint_then(&self, begin: impl FnOnce(&mut Checkpointer)) -> io::Result<Tables> {
         let deadline = Instant::now() + blocking(Duration::from_millis(SNAPSHOT_LOG_WAIT_MS));
         loop {
@@ -240,8 +249,8 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes the tables that a restore has replaced, in throttled steps, until none is left or the store closes. Between
-    /// steps, it writes a checkpoint if one is due.
+    /// Deletes the tables that a restore has replaced, in throttled steps, until none is left or the store
+    /// closes. Between steps, it writes a checkpoint if one is due.
     pub(super) fn sweep(&self) {
         let mut throttle = self.throttle();
         let mut saved_at = Instant::now();
@@ -266,15 +275,16 @@ impl Store {
                     throttle.end_step();
                 }
                 Ok(false) => return,
-                // The failure has already raised the alarm that makes the node exit, so it is only logged here.
+                // The failure has already raised the alarm that makes the node exit, so it is only logged
+                // here.
                 Err(error) => return error!(%error, "cannot remove the data that a restore replaced"),
             }
         }
     }
 }
 
-/// Returns `wait` in normal builds, and zero in the simulation. The simulation's only thread must not block, because simulated
-/// time does not advance meanwhile.
+/// Returns `wait` in normal builds, and zero in the simulation. The simulation's only thread must not block,
+/// because simulated time does not advance meanwhile.
 fn blocking(wait: Duration) -> Duration {
     if cfg!(madsim) { Duration::ZERO } else { wait }
 }

@@ -1,17 +1,18 @@
 //! Defragments the state: copies it into a new file, which replaces the old one.
 //!
-//! A database file does not get smaller by itself, because deletes only leave free pages. The copy starts from one checkpoint.
-//! The changes of later checkpoints are kept in a temporary file, and are added to the copy before it replaces the old file.
-//! Checkpoints have to wait during that replacement, and if they produce changes faster than the copy can add them.
+//! A database file does not get smaller by itself, because deletes only leave free pages. The copy starts
+//! from one checkpoint. The changes of later checkpoints are kept in a temporary file, and are added to the
+//! copy before it replaces the old file. Checkpoints have to wait during that replacement, and if they
+//! produce changes faster than the copy can add them.
 //!
 //! Corruption must never be copied, so each row's checksum is verified, and the rows are counted.
 //!
 //! # Invariants
 //!
-//! - A crash at any point leaves the old file or the new one intact. The copy has a temporary name until it is on disk, and
-//!   never includes an entry that the log lacks.
-//! - The copy catches up under any load. It is abandoned if the disk fills up, the store closes, or a snapshot from a peer
-//!   replaces the state.
+//! - A crash at any point leaves the old file or the new one intact. The copy has a temporary name until it
+//!   is on disk, and never includes an entry that the log lacks.
+//! - The copy catches up under any load. It is abandoned if the disk fills up, the store closes, or a
+//!   snapshot from a peer replaces the state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,19 +42,21 @@ use crate::mvcc::tables::{Tables, append_rows, write_change_block};
 use crate::state::disk_space::Space;
 use crate::types::LogId;
 
-/// The smallest state file that the periodic check defragments. For a smaller file, the gain is not worth the work.
+/// The smallest state file that the periodic check defragments. For a smaller file, the gain is not worth the
+/// work.
 const DEFRAG_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The periodic check defragments the state's file only if it is more than this many times the size of its rows. Twice the size
-/// is normal, because random inserts leave pages half empty and the file grows in large steps. This threshold is higher than
-/// two, so that a freshly defragmented file is not soon due again.
+/// The periodic check defragments the state's file only if it is more than this many times the size of its
+/// rows. Twice the size is normal, because random inserts leave pages half empty and the file grows in large
+/// steps. This threshold is higher than two, so that a freshly defragmented file is not soon due again.
 const DEFRAG_MIN_RATIO: u64 = 3;
 
-/// A periodic defragmentation begins only if this much disk space would remain free after it has copied the state.
+/// A periodic defragmentation begins only if this much disk space would remain free after it has copied the
+/// state.
 const DEFRAG_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The temporary name of the state's defragmented copy, until that copy replaces the state's file. If a crash leaves the copy
-/// behind, the next start removes it.
+/// The temporary name of the state's defragmented copy, until that copy replaces the state's file. If a crash
+/// leaves the copy behind, the next start removes it.
 pub(crate) const SHRUNK_STATE_FILE: &str = "state.redb.shrunk";
 
 /// The result of a defragmentation.
@@ -65,8 +68,8 @@ pub struct Defragmented {
     pub after_bytes: u64,
 }
 
-/// Why a defragmentation failed. The node normally continues with the old file. It exits instead after [`Self::NotDurable`], or
-/// if the state is corrupt or its disk has failed.
+/// Why a defragmentation failed. The node normally continues with the old file. It exits instead after
+/// [`Self::NotDurable`], or if the state is corrupt or its disk has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DefragError {
     /// Another defragmentation is in progress.
@@ -84,10 +87,12 @@ pub enum DefragError {
         /// The disk space that is free.
         free_bytes: u64,
     },
-    /// The defragmentation was abandoned, because a peer's snapshot replaced the state or the store is closing.
+    /// The defragmentation was abandoned, because a peer's snapshot replaced the state or the store is
+    /// closing.
     #[error("the state was replaced or closed during defragmentation")]
     Superseded,
-    /// The temporary file that collects the changes checkpointed during the defragmentation cannot be written or read.
+    /// The temporary file that collects the changes checkpointed during the defragmentation cannot be written
+    /// or read.
     #[error(
         "defragmentation cannot use its temporary file of recent writes: {0}. Check the disk and its free space, and try again"
     )]
@@ -108,20 +113,23 @@ pub enum DefragError {
     NotDurable(io::Error),
 }
 
-/// What the last periodic check for fragmentation found. It lets the next check avoid measuring all rows again.
+/// What the last periodic check for fragmentation found. It lets the next check avoid measuring all rows
+/// again.
 #[derive(Default)]
 pub(super) struct LastCheck {
     snapshot: Option<LogId>,
-    /// The conditions under which the rows were last measured: how far the history was purged, the key count of an unfinished
-    /// restore, and the file's size. The rows are measured again only if one of these changes.
+    /// The conditions under which the rows were last measured: how far the history was purged, the key count
+    /// of an unfinished restore, and the file's size. The rows are measured again only if one of these
+    /// changes.
     measured_at: Option<(Option<ChangeId>, Option<u64>, u64)>,
     rows_bytes: u64,
 }
 
 impl Store {
-    /// Defragments the state, but returns `None` without copying if that would free less than `gain_min_bytes`. With a
-    /// `gain_min_bytes` of 0, it always copies. It first reads all of the state to estimate the copy's size. Fails if the copy
-    /// would need the disk space that is reserved for votes, checkpoints and a restart.
+    /// Defragments the state, but returns `None` without copying if that would free less than
+    /// `gain_min_bytes`. With a `gain_min_bytes` of 0, it always copies. It first reads all of the state to
+    /// estimate the copy's size. Fails if the copy would need the disk space that is reserved for votes,
+    /// checkpoints and a restart.
     pub(crate) fn defragment_within(
         &self,
         space: &Space,
@@ -202,7 +210,8 @@ impl Store {
         Ok(rows.0)
     }
 
-    /// Copies the state into a new file, and renames that file over the old one. The call blocks until it is done.
+    /// Copies the state into a new file, and renames that file over the old one. The call blocks until it is
+    /// done.
     pub(super) fn defragment(&self) -> Result<Defragmented, DefragError> {
         let Ok(_one) = self.shrinking.try_lock() else { return Err(DefragError::Busy) };
         let path = self.path.with_file_name(SHRUNK_STATE_FILE);
@@ -211,8 +220,8 @@ impl Store {
         let copied =
             catch_panic(|| self.copy_and_replace(&path)).map_err(|error| self.raise_alarm_for_copy(error));
         let backlog_file = self.checkpointer().backlog_file.take();
-        // Drop `backlog_file` outside the checkpointer's lock. Dropping it deletes its temporary file, which is slow and would
-        // delay checkpoints.
+        // Drop `backlog_file` outside the checkpointer's lock. Dropping it deletes its temporary file, which
+        // is slow and would delay checkpoints.
         drop(backlog_file);
         if let Err(error) = copied {
             remove_leftover(&*self.disk, &path)?;
@@ -246,9 +255,9 @@ impl Store {
         copy.replace()
     }
 
-    /// Handles an error of a defragmentation, and returns it. If the state is corrupt or its disk has failed, raises the alarm
-    /// that makes the node exit. An I/O error that affects only the new copy, such as a full disk, just ends the
-    /// defragmentation.
+    /// Handles an error of a defragmentation, and returns it. If the state is corrupt or its disk has failed,
+    /// raises the alarm that makes the node exit. An I/O error that affects only the new copy, such as a full
+    /// disk, just ends the defragmentation.
     fn raise_alarm_for_copy(&self, error: DefragError) -> DefragError {
         let error = match error {
             DefragError::State(error) => error,
@@ -265,8 +274,8 @@ impl Store {
     }
 }
 
-/// An upper estimate of the size of a database file that holds `rows_bytes` of rows. The factor of two leaves a margin, because
-/// random rows take about one and a half times their size.
+/// An upper estimate of the size of a database file that holds `rows_bytes` of rows. The factor of two leaves
+/// a margin, because random rows take about one and a half times their size.
 fn copy_bytes(rows_bytes: u64) -> u64 {
     rows_bytes * 2
 }
@@ -287,8 +296,8 @@ struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
     handle: Arc<Handle>,
-    /// An offset in the backlog file, which collects the changes checkpointed during the defragmentation. All changes before
-    /// this offset have been added to the copy.
+    /// An offset in the backlog file, which collects the changes checkpointed during the defragmentation. All
+    /// changes before this offset have been added to the copy.
     caught_up: u64,
 }
 
@@ -326,9 +335,10 @@ impl Copy<'_> {
         backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
-    /// Adds the backlog, the changes that were checkpointed since the copy began, to the copy. Works in rounds of `round_bytes`
-    /// until few changes are left, and then adds those. Each round must shrink the backlog by at least half of `round_bytes`. If
-    /// checkpoints add changes too fast for that, they are blocked until the backlog has shrunk that much.
+    /// Adds the backlog, the changes that were checkpointed since the copy began, to the copy. Works in
+    /// rounds of `round_bytes` until few changes are left, and then adds those. Each round must shrink the
+    /// backlog by at least half of `round_bytes`. If checkpoints add changes too fast for that, they are
+    /// blocked until the backlog has shrunk that much.
     fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;
@@ -343,8 +353,8 @@ impl Copy<'_> {
         self.write(&backlog, backlog.end)
     }
 
-    /// Adds the next blocks of checkpointed changes from `backlog` to the copy. It starts at the offset `caught_up`, and ends
-    /// with the last block that begins before the offset `until`.
+    /// Adds the next blocks of checkpointed changes from `backlog` to the copy. It starts at the offset
+    /// `caught_up`, and ends with the last block that begins before the offset `until`.
     fn write(&mut self, backlog: &Backlog, until: u64) -> Result<(), DefragError> {
         let mut blocks = SnapshotBytes::at(backlog.file.clone(), self.caught_up);
         while self.caught_up < until {
@@ -360,8 +370,8 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Adds the remaining checkpointed changes to the copy, and renames the copy over the state's file. Checkpoints are blocked
-    /// meanwhile.
+    /// Adds the remaining checkpointed changes to the copy, and renames the copy over the state's file.
+    /// Checkpoints are blocked meanwhile.
     fn replace(mut self) -> Result<(), DefragError> {
         let store = self.store;
         let mut checkpointer = store.checkpointer();

@@ -37,18 +37,19 @@ impl Handle {
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut transaction = self.database.begin_write().map_err(StateError::database)?;
-        // Enable redb's quick repair mode, mainly because it commits in two phases. With a one-phase commit, a flipped bit could
-        // make redb fall back to an older commit. That would lose data, because the log entries after that commit may already be
-        // purged. The mode also stores the allocator's state, so that the file opens quickly after a crash.
+        // Enable redb's quick repair mode, mainly because it commits in two phases. With a one-phase commit,
+        // a flipped bit could make redb fall back to an older commit. That would lose data, because the log
+        // entries after that commit may already be purged. The mode also stores the allocator's state, so
+        // that the file opens quickly after a crash.
         transaction.set_quick_repair(true);
         let written = write(&transaction)?;
         transaction.commit().map_err(StateError::database)?;
         Ok(written)
     }
 
-    /// Runs `write` in one transaction, and commits it cheaply: with a single sync, at a cost that does not grow with the file.
-    /// Use this only for a temporary database that is discarded after a crash. Call [`Self::commit`] before that database
-    /// replaces the state's file.
+    /// Runs `write` in one transaction, and commits it cheaply: with a single sync, at a cost that does not
+    /// grow with the file. Use this only for a temporary database that is discarded after a crash. Call
+    /// [`Self::commit`] before that database replaces the state's file.
     pub(super) fn commit_step<T, E: From<StateError>>(
         &self,
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
@@ -91,7 +92,8 @@ pub(super) fn create_database(
     options: StorageOptions,
     alarm: &CorruptionAlarm,
 ) -> Result<Arc<Handle>, StorageError> {
-    // Errors name the state's file instead of `path`, because this file is renamed to `STATE_FILE` before clients read from it.
+    // Errors name the state's file instead of `path`, because this file is renamed to `STATE_FILE` before
+    // clients read from it.
     let final_path = path.with_file_name(STATE_FILE);
     let (database, file) = db::create_checked(disk, path, &final_path, options.cache(), alarm)?;
     let handle = Handle { database, file };
@@ -110,8 +112,8 @@ pub(super) fn open_existing(
     Ok(Arc::new(Handle { database, file }))
 }
 
-/// Converts a `StateError` that occurred while opening or creating the state's file into a `StorageError`. It distinguishes an
-/// I/O failure, a newer format, and invalid content.
+/// Converts a `StateError` that occurred while opening or creating the state's file into a `StorageError`. It
+/// distinguishes an I/O failure, a newer format, and invalid content.
 pub(super) fn content_error(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
     match source.with_cause(file) {
         StateError::Database(error) if crate::files::corruption::is_io_failure(&error) => {

@@ -1,11 +1,13 @@
 //! Replaces the state with a snapshot from a peer.
 //!
-//! A new database is built from the snapshot while it arrives. When Raft then installs the snapshot, little more than a rename
-//! is left to do. If the database is still incomplete at that point, the installation builds the rest.
+//! A new database is built from the snapshot while it arrives. When Raft then installs the snapshot, little
+//! more than a rename is left to do. If the database is still incomplete at that point, the installation
+//! builds the rest.
 //!
 //! # Invariants
 //!
-//! At most one new database exists, and it belongs to one snapshot file. Starting to build from another snapshot file discards it.
+//! At most one new database exists, and it belongs to one snapshot file. Starting to build from another
+//! snapshot file discards it.
 
 use std::io;
 use std::path::PathBuf;
@@ -24,8 +26,8 @@ use crate::mvcc::tables::TableWriter;
 use crate::runtime;
 use crate::types::SnapshotMeta;
 
-/// Verifies an arriving snapshot and builds a new database from it, as the caller calls `step` and `finish`. The current state
-/// is unchanged until Raft installs the snapshot.
+/// Verifies an arriving snapshot and builds a new database from it, as the caller calls `step` and `finish`.
+/// The current state is unchanged until Raft installs the snapshot.
 #[derive(Clone)]
 pub struct Preparation {
     store: Arc<OpenStore>,
@@ -37,10 +39,11 @@ impl Preparation {
         Self { store, bytes: incoming.reader() }
     }
 
-    /// Adds the next part of the snapshot to the new database, up to about `STEP_MAX_BYTES`. It never reads beyond
-    /// `arrived_bytes`, the number of bytes received so far.
+    /// Adds the next part of the snapshot to the new database, up to about `STEP_MAX_BYTES`. It never reads
+    /// beyond `arrived_bytes`, the number of bytes received so far.
     ///
-    /// A step also adds bytes that arrived before the previous call, so the build catches up after a resumed transfer.
+    /// A step also adds bytes that arrived before the previous call, so the build catches up after a resumed
+    /// transfer.
     ///
     /// # Errors
     ///
@@ -49,7 +52,8 @@ impl Preparation {
         self.build(move |new| new.step(arrived_bytes))
     }
 
-    /// Completes the new database by adding the rest of the snapshot. Call it once all `len` bytes of the snapshot have arrived.
+    /// Completes the new database by adding the rest of the snapshot. Call it once all `len` bytes of the
+    /// snapshot have arrived.
     ///
     /// # Errors
     ///
@@ -58,8 +62,8 @@ impl Preparation {
         self.build(move |new| new.finish(&meta, len).map(drop))
     }
 
-    /// Deletes the database that was built from this snapshot, unless it was installed. If this is not called, the database is
-    /// deleted when the next snapshot arrives or the node starts again.
+    /// Deletes the database that was built from this snapshot, unless it was installed. If this is not
+    /// called, the database is deleted when the next snapshot arrives or the node starts again.
     pub async fn end(self) {
         let Self { store, bytes } = self;
         let remove = move || {
@@ -105,8 +109,8 @@ impl Store {
         Ok(())
     }
 
-    /// Runs `work` on the database that is being built from the snapshot `bytes`. If `installing` holds no database for that
-    /// snapshot, a new one is created. After an error, the database is deleted.
+    /// Runs `work` on the database that is being built from the snapshot `bytes`. If `installing` holds no
+    /// database for that snapshot, a new one is created. After an error, the database is deleted.
     fn build_new<T>(
         &self,
         installing: &mut Option<NewDatabase>,

@@ -1,7 +1,7 @@
 //! Builds a database from a snapshot step by step, while the snapshot is still arriving.
 //!
-//! Every byte of the snapshot is verified before it is added. The new database must not replace the node's state file until it
-//! is finished.
+//! Every byte of the snapshot is verified before it is added. The new database must not replace the node's
+//! state file until it is finished.
 
 use std::io;
 use std::path::Path;
@@ -30,7 +30,8 @@ pub(super) struct NewDatabase {
 }
 
 impl NewDatabase {
-    /// Creates an empty database for a snapshot, replacing any file at `path`. The snapshot's header must have arrived.
+    /// Creates an empty database for a snapshot, replacing any file at `path`. The snapshot's header must
+    /// have arrived.
     pub(super) fn begin(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -51,8 +52,8 @@ impl NewDatabase {
         self.snapshot.input().has_file_of(bytes)
     }
 
-    /// Adds the rows of the snapshot's next chunks, up to about `STEP_MAX_BYTES`, and commits them. It reads only chunks that
-    /// lie within the snapshot's first `arrived_bytes`.
+    /// Adds the rows of the snapshot's next chunks, up to about `STEP_MAX_BYTES`, and commits them. It reads
+    /// only chunks that lie within the snapshot's first `arrived_bytes`.
     pub(super) fn step(&mut self, arrived_bytes: u64) -> io::Result<()> {
         let snapshot = &mut self.snapshot;
         let step_end = snapshot.input().offset() + STEP_MAX_BYTES as u64;
@@ -64,8 +65,9 @@ impl NewDatabase {
         })
     }
 
-    /// Adds the remaining rows of a snapshot that has fully arrived and is `len` bytes long. Then makes the database durable,
-    /// and returns its handle. Fails if the snapshot does not match `meta`. A repeated call returns the same handle.
+    /// Adds the remaining rows of a snapshot that has fully arrived and is `len` bytes long. Then makes the
+    /// database durable, and returns its handle. Fails if the snapshot does not match `meta`. A repeated call
+    /// returns the same handle.
     pub(super) fn finish(&mut self, meta: &SnapshotMeta, len: u64) -> io::Result<Arc<Handle>> {
         format::ensure_same(self.snapshot.meta().clone(), meta)?;
         if !self.is_finished {

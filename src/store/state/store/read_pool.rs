@@ -1,14 +1,17 @@
-//! Runs reads of the store for async tasks. A task reads a single key itself if the key is in memory. All other reads may block
-//! on the disk, so they are queued for separate threads, and never run on the runtime's worker threads.
+//! Runs reads of the store for async tasks. A task reads a single key itself if the key is in memory. All
+//! other reads may block on the disk, so they are queued for separate threads, and never run on the runtime's
+//! worker threads.
 //!
-//! Normally one thread answers all queued reads, because waking a thread for each read costs more than the read itself. If a
-//! read is not answered within `READ_HELP_AFTER_MS`, the disk is slow or hangs, and another thread starts.
+//! Normally one thread answers all queued reads, because waking a thread for each read costs more than the
+//! read itself. If a read is not answered within `READ_HELP_AFTER_MS`, the disk is slow or hangs, and another
+//! thread starts.
 //!
 //! # Invariants
 //!
-//! - At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled is skipped.
-//! - On a machine with several cores, the reading threads together leave about one core to the node's tasks, so a flood of reads
-//!   cannot starve writes and heartbeats.
+//! - At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled
+//!   is skipped.
+//! - On a machine with several cores, the reading threads together leave about one core to the node's tasks,
+//!   so a flood of reads cannot starve writes and heartbeats.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -27,13 +30,13 @@ use crate::mvcc::tables::Tables;
 use crate::runtime;
 use crate::state::query::{PartialResponse, Query};
 
-/// If a read is still unanswered after this long and any read is still queued, one more reading thread is started, up to
-/// `READ_THREADS_MAX_COUNT`. For comparison, a read from memory takes some microseconds, and one from a good disk less than a
-/// millisecond.
+/// If a read is still unanswered after this long and any read is still queued, one more reading thread is
+/// started, up to `READ_THREADS_MAX_COUNT`. For comparison, a read from memory takes some microseconds, and
+/// one from a good disk less than a millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
 
-/// The longest time that a reading thread sleeps between two reads to limit its CPU use. The time is limited because a sleeping
-/// thread can delay closing the store.
+/// The longest time that a reading thread sleeps between two reads to limit its CPU use. The time is limited
+/// because a sleeping thread can delay closing the store.
 const REST_MAX_MS: u64 = 500;
 
 /// The number of cores that the reading threads may keep busy: all but one, and at least one.
@@ -59,7 +62,8 @@ pub(crate) enum ReadPriority {
 }
 
 struct Read {
-    /// Shows whether the read is still wanted: the task that asked for it holds the strong reference for as long as it waits.
+    /// Shows whether the read is still wanted: the task that asked for it holds the strong reference for as
+    /// long as it waits.
     task: Weak<()>,
     answer: Box<dyn FnOnce(&OpenStore) + Send>,
 }
@@ -71,8 +75,9 @@ impl Read {
 }
 
 impl OpenStore {
-    /// Runs a query, and returns as much of the response as one step can read. If keys remain to be read, it also returns a
-    /// `View`, which keeps them readable for later calls of `step`. The caller must set a timeout, because the disk may hang.
+    /// Runs a query, and returns as much of the response as one step can read. If keys remain to be read, it
+    /// also returns a `View`, which keeps them readable for later calls of `step`. The caller must set a
+    /// timeout, because the disk may hang.
     pub(crate) async fn find(
         self: &Arc<Self>,
         query: impl Borrow<Query> + Send + 'static,
@@ -98,8 +103,9 @@ impl OpenStore {
         .await
     }
 
-    /// Continues a `Listing`, which reads a range of keys in several steps. Runs `step` with `view`'s tables on a thread that
-    /// may block, and allows it to read `max_bytes`. Returns `KvError::RepliesFull` if `view` was closed to free its memory.
+    /// Continues a `Listing`, which reads a range of keys in several steps. Runs `step` with `view`'s tables
+    /// on a thread that may block, and allows it to read `max_bytes`. Returns `KvError::RepliesFull` if
+    /// `view` was closed to free its memory.
     pub(crate) async fn step<T: Send + 'static>(
         self: &Arc<Self>,
         view: View,
@@ -119,8 +125,8 @@ impl OpenStore {
         .await
     }
 
-    /// The async form of [`Store::read_tables`]: runs `read` on one of the reading threads. The second argument of `read`
-    /// returns whether the caller still waits for the result.
+    /// The async form of [`Store::read_tables`]: runs `read` on one of the reading threads. The second
+    /// argument of `read` returns whether the caller still waits for the result.
     pub(crate) async fn read_on_pool<T: Send + 'static>(
         self: &Arc<Self>,
         priority: ReadPriority,
@@ -147,12 +153,13 @@ impl OpenStore {
         answered.await.expect(ANSWERED)
     }
 
-    /// Starts another thread to answer queued reads, unless the queue is empty or `threads_max_count` threads are already running.
+    /// Starts another thread to answer queued reads, unless the queue is empty or `threads_max_count` threads
+    /// are already running.
     fn start_reading(self: &Arc<Self>, threads_max_count: usize) {
         let mut queue = self.reads.lock();
         if queue.waiting.len() == queue.waiting.capacity() {
-            // Remove the reads of cancelled tasks before the queue grows. The reading threads would skip them, but all of those
-            // threads may be stuck on the disk.
+            // Remove the reads of cancelled tasks before the queue grows. The reading threads would skip
+            // them, but all of those threads may be stuck on the disk.
             queue.waiting.retain(Read::is_wanted);
         }
         if queue.threads >= threads_max_count || queue.waiting.is_empty() {
@@ -184,8 +191,8 @@ fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// How long a thread sleeps after a read that took `cpu_time`, so that all reading threads together use about `cores_count` cores at most.
-/// A wait for the disk takes no CPU time, so it causes no sleep.
+/// How long a thread sleeps after a read that took `cpu_time`, so that all reading threads together use about
+/// `cores_count` cores at most. A wait for the disk takes no CPU time, so it causes no sleep.
 fn rest_after(cpu_time: Duration, threads_count: usize, cores_count: usize) -> Duration {
     let [threads, cores] = [threads_count, cores_count].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     (cpu_time * threads.saturating_sub(cores) / cores).min(Duration::from_millis(REST_MAX_MS))
@@ -198,8 +205,8 @@ impl Store {
 }
 
 impl Reads {
-    /// Takes the next queued read, and returns it with the number of running threads. If the queue is empty, it returns `None`
-    /// and stops counting the calling thread, which must then exit.
+    /// Takes the next queued read, and returns it with the number of running threads. If the queue is empty,
+    /// it returns `None` and stops counting the calling thread, which must then exit.
     fn next(&self) -> Option<(Read, usize)> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();

@@ -29,8 +29,8 @@ pub(crate) struct Rebuild {
 }
 
 impl Rebuild {
-    /// Creates a new state file in `dir`, under a temporary name. The file starts with the content of `snapshot`, or empty if
-    /// that is `None`.
+    /// Creates a new state file in `dir`, under a temporary name. The file starts with the content of
+    /// `snapshot`, or empty if that is `None`.
     pub(crate) fn begin(dir: &Path, snapshot: Option<(&SnapshotMeta, &SnapshotData)>) -> io::Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let path = dir.join(NEW_STATE_FILE);

@@ -1,10 +1,10 @@
-//! Scrubs the state: reads it again to detect corruption in the blocks of its file and in the rows of each table. A scrub runs
-//! in short steps.
+//! Scrubs the state: reads it again to detect corruption in the blocks of its file and in the rows of each
+//! table. A scrub runs in short steps.
 //!
 //! # Invariants
 //!
-//! Every step except a table's last scans its rows twice: forwards to verify them, and backwards to check that it finds the same
-//! number of rows.
+//! Every step except a table's last scans its rows twice: forwards to verify them, and backwards to check
+//! that it finds the same number of rows.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::{DiskTables, RowBounds, Tables};
 use crate::types::LogId;
 
-/// A step of the scrub ends once it has verified this many bytes. The limit is small in tests, so that steps end in the middle
-/// of a page.
+/// A step of the scrub ends once it has verified this many bytes. The limit is small in tests, so that steps
+/// end in the middle of a page.
 const STEP_MAX_BYTES: u64 = if cfg!(test) { 1024 } else { SCRUB_STEP_MAX_BYTES as u64 };
 
 /// The progress of one table's scrub, which is passed from each step to the next.
@@ -80,8 +80,8 @@ impl Store {
         &self.alarm
     }
 
-    /// Runs one step of a table's scrub, which verifies the next rows. Corruption raises the store's alarm, and is returned as
-    /// the error.
+    /// Runs one step of a table's scrub, which verifies the next rows. Corruption raises the store's alarm,
+    /// and is returned as the error.
     pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, StorageFault> {
         let path = &self.path;
         let checked = panic_as_corruption(path, || {
@@ -118,8 +118,8 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
             return Ok(done);
         }
     }
-    // The table's row count can be checked only if all steps of the scrub have read the same checkpoint. Otherwise the count is
-    // still checked whenever a snapshot is written.
+    // The table's row count can be checked only if all steps of the scrub have read the same checkpoint.
+    // Otherwise the count is still checked whenever a snapshot is written.
     if let Seen::One(_) = scrub.state {
         scrub.order.ensure_all(tables)?;
     }
@@ -128,9 +128,9 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
 
 /// Checks that a backward scan of `rows` finds as many rows as the forward scan did (`forth`).
 ///
-/// This detects a page that is at the wrong position in the database's B-tree. If a step of the scrub ends inside such a page,
-/// its forward scan has seen only ascending keys, and noticed nothing. The next step would continue after the last key seen, and
-/// so silently skip the rows that belong before that page's keys.
+/// This detects a page that is at the wrong position in the database's B-tree. If a step of the scrub ends
+/// inside such a page, its forward scan has seen only ascending keys, and noticed nothing. The next step
+/// would continue after the last key seen, and so silently skip the rows that belong before that page's keys.
 fn check_backward_scan(
     disk: &DiskTables,
     table: Table,

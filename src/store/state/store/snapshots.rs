@@ -15,23 +15,24 @@ use crate::types::{SnapshotMeta, StoredMembership};
 /// The fewest voters with which a cluster survives the loss of a member's data.
 const REDUNDANT_VOTERS_MIN_COUNT: usize = 3;
 
-/// Whether a member of this cluster keeps a snapshot file and all later log entries, from which `repair` can rebuild its state.
-/// That is true only if the cluster has too few voters to survive the loss of a member's data.
+/// Whether a member of this cluster keeps a snapshot file and all later log entries, from which `repair` can
+/// rebuild its state. That is true only if the cluster has too few voters to survive the loss of a member's
+/// data.
 pub fn keeps_snapshot_for_repair(membership: &StoredMembership) -> bool {
     membership.voter_ids().count() < REDUNDANT_VOTERS_MIN_COUNT
 }
 
 impl Store {
-    /// Writes a checkpoint, and presents it to Raft as the current snapshot, so that no snapshot file has to be written. If the
-    /// current snapshot is at least as new as the checkpoint, it stays current.
+    /// Writes a checkpoint, and presents it to Raft as the current snapshot, so that no snapshot file has to
+    /// be written. If the current snapshot is at least as new as the checkpoint, it stays current.
     pub(crate) fn checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        // Wait for any snapshot file that is being written. Otherwise that older snapshot could become current after Raft has
-        // purged the log entries between it and this checkpoint.
+        // Wait for any snapshot file that is being written. Otherwise that older snapshot could become
+        // current after Raft has purged the log entries between it and this checkpoint.
         let _one = self.snapshotting();
         self.with_alarm_io(|| {
             let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
-            // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to `kept`, so wait for
-            // the installation to finish. It holds the `checkpointer` lock until then.
+            // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to
+            // `kept`, so wait for the installation to finish. It holds the `checkpointer` lock until then.
             drop(self.checkpointer());
             Ok(kept)
         })
@@ -45,8 +46,8 @@ impl Store {
         })
     }
 
-    /// Writes a snapshot file, unless a current snapshot file exists. Before writing, it calls `has_room`, and returns that
-    /// function's error if the disk lacks space.
+    /// Writes a snapshot file, unless a current snapshot file exists. Before writing, it calls `has_room`,
+    /// and returns that function's error if the disk lacks space.
     pub(crate) fn ensure_snapshot(&self, has_room: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _one = self.snapshotting();
         match self.snapshots.current() {
@@ -83,8 +84,8 @@ impl Store {
             let kept = self.snapshots.while_growing(meta, growing, || catch_panic(write));
             published.end(kept.as_ref().map(|_| ()));
             let kept = kept?;
-            // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to `kept`, so wait for
-            // the installation to finish. It holds the `checkpointer` lock until then.
+            // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to
+            // `kept`, so wait for the installation to finish. It holds the `checkpointer` lock until then.
             drop(self.checkpointer());
             Ok(kept)
         })

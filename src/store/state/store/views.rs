@@ -1,14 +1,14 @@
 //! Views, which keep past revisions readable while a reply or watch events are being sent.
 //!
-//! The state's tables consist of pages on disk and of in-memory layers of recent changes. A reader that holds an old version of
-//! the tables keeps those layers from being freed, and those pages from being reused. To keep a slow client from doing that,
-//! each checkpoint switches all views to the newest tables, whose history also has the older revisions. A view keeps its old
-//! tables only if its revision was compacted meanwhile.
+//! The state's tables consist of pages on disk and of in-memory layers of recent changes. A reader that holds
+//! an old version of the tables keeps those layers from being freed, and those pages from being reused. To
+//! keep a slow client from doing that, each checkpoint switches all views to the newest tables, whose history
+//! also has the older revisions. A view keeps its old tables only if its revision was compacted meanwhile.
 //!
 //! # Invariants
 //!
-//! One memory limit covers both the layers of the newest tables and the layers that only views keep alive. If that memory is
-//! short, the oldest views are closed, so applying an entry never waits for a reader.
+//! One memory limit covers both the layers of the newest tables and the layers that only views keep alive. If
+//! that memory is short, the oldest views are closed, so applying an entry never waits for a reader.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -22,7 +22,8 @@ use crate::mutex::lock_anyway;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
 
-/// A reader's handle to the state's tables, which keeps a given revision and all later ones readable. Clones refer to the same view.
+/// A reader's handle to the state's tables, which keeps a given revision and all later ones readable. Clones
+/// refer to the same view.
 #[derive(Clone)]
 pub struct View(Arc<Held>);
 
@@ -30,7 +31,8 @@ struct Held {
     /// The tables that this view reads from, or `None` once the view is closed.
     tables: Mutex<Option<Tables>>,
     oldest: Revision,
-    /// After this time, the view is closed if its revision is compacted, even if there is enough memory to keep its old tables.
+    /// After this time, the view is closed if its revision is compacted, even if there is enough memory to
+    /// keep its old tables.
     expires_at: Option<Instant>,
 }
 
@@ -44,7 +46,8 @@ pub(super) struct Views {
 }
 
 impl View {
-    /// Returns the view's tables, or `None` if the view was closed. A view is closed only after its revision was compacted.
+    /// Returns the view's tables, or `None` if the view was closed. A view is closed only after its revision
+    /// was compacted.
     pub(crate) fn tables(&self) -> Option<Tables> {
         lock_anyway(&self.0.tables).clone()
     }
@@ -70,15 +73,16 @@ impl fmt::Debug for View {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // Drop the tables on another thread. They may hold the last reference to a replaced state file, and closing that file
-        // blocks on the disk.
+        // Drop the tables on another thread. They may hold the last reference to a replaced state file, and
+        // closing that file blocks on the disk.
         let tables = lock_anyway(&self.tables).take();
         runtime::hand_off(move || drop(tables));
     }
 }
 
 impl Views {
-    /// Opens a view that keeps the revisions from `oldest` on readable. `oldest` must not be compacted in `tables`.
+    /// Opens a view that keeps the revisions from `oldest` on readable. `oldest` must not be compacted in
+    /// `tables`.
     pub(super) fn open(&self, tables: Tables, oldest: Revision, expires_at: Option<Instant>) -> View {
         let held = Arc::new(Held { tables: Mutex::new(Some(tables)), oldest, expires_at });
         let mut all = lock_anyway(&self.open);
@@ -90,8 +94,8 @@ impl Views {
         View(held)
     }
 
-    /// Returns the open views. Call this before taking the newest tables for [`Self::move_to`], so that no returned view has
-    /// newer tables than those.
+    /// Returns the open views. Call this before taking the newest tables for [`Self::move_to`], so that no
+    /// returned view has newer tables than those.
     pub(super) fn all(&self) -> Vec<View> {
         lock_anyway(&self.open).iter().filter_map(Weak::upgrade).map(View).collect()
     }
@@ -102,8 +106,9 @@ impl Views {
 
     /// Switches each view to the tables `newest`, unless the view needs a revision before `compacted`.
     ///
-    /// A view that needs such a revision keeps its old tables, or is closed if it has expired or memory is short. The in-memory
-    /// changes that only such views keep alive may take `max_bytes` in total, and newer views have priority.
+    /// A view that needs such a revision keeps its old tables, or is closed if it has expired or memory is
+    /// short. The in-memory changes that only such views keep alive may take `max_bytes` in total, and newer
+    /// views have priority.
     pub(super) fn move_to(&self, views: &[View], newest: &Tables, compacted: Revision, max_bytes: usize) {
         let mut counted: HashSet<usize> = newest.allocations().map(|(address, _)| address).collect();
         let mut retained_bytes = 0;

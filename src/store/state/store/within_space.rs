@@ -1,9 +1,10 @@
 //! Aborts a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
-//! That space is the last part of the node's disk reserve. The file may use the rest of the reserve, but clients' writes fail
-//! while it does. A backup that cannot finish should not block them. So before a backup first uses the reserve, its final length
-//! is computed, and the backup is aborted at once if it would reach the last part. The state's size is no substitute for that
-//! length, because a backup in etcd's format holds uncompressed values.
+//! That space is the last part of the node's disk reserve. The file may use the rest of the reserve, but
+//! clients' writes fail while it does. A backup that cannot finish should not block them. So before a backup
+//! first uses the reserve, its final length is computed, and the backup is aborted at once if it would reach
+//! the last part. The state's size is no substitute for that length, because a backup in etcd's format holds
+//! uncompressed values.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -13,28 +14,29 @@ use bytesize::ByteSize;
 
 use crate::state::disk_space::{NoSpace, Space};
 
-/// The number of bytes that are written between two checks of the free disk space. It is much less than the smallest reserve of
-/// free space that a node keeps.
+/// The number of bytes that are written between two checks of the free disk space. It is much less than the
+/// smallest reserve of free space that a node keeps.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
 
-/// The timeout for computing the final length of a backup that is already being sent. Nothing is sent during that computation,
-/// so it must end before the client gives up, which happens after 30 s without data.
+/// The timeout for computing the final length of a backup that is already being sent. Nothing is sent during
+/// that computation, so it must end before the client gives up, which happens after 30 s without data.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Wraps the temporary file of a backup or a snapshot. A write fails if the file would take the disk space that the log needs.
+/// Wraps the temporary file of a backup or a snapshot. A write fails if the file would take the disk space
+/// that the log needs.
 pub(crate) struct WithinSpace<W, M> {
     file: W,
     space: Arc<Space>,
     written_bytes: u64,
     unchecked_bytes: usize,
-    /// Computes the finished file's length, or a lower bound for that length. This function reads the entire state, so it is
-    /// called at most once.
+    /// Computes the finished file's length, or a lower bound for that length. This function reads the entire
+    /// state, so it is called at most once.
     measure: Option<M>,
     full: fn(NoSpace) -> io::Error,
 }
 
-/// Wraps a snapshot's file, so that writes fail before they take the disk space that the log needs. The snapshot's final length
-/// is not computed, because its size was checked before it began.
+/// Wraps a snapshot's file, so that writes fail before they take the disk space that the log needs. The
+/// snapshot's final length is not computed, because its size was checked before it began.
 pub(super) fn snapshot_within(file: impl Write, space: Arc<Space>) -> impl Write {
     let full = |no_room: NoSpace| {
         let [free, kept] = [no_room.free_bytes, no_room.kept_bytes].map(ByteSize);
@@ -74,8 +76,8 @@ impl<W: Write, M: FnOnce() -> io::Result<u64>> Write for WithinSpace<W, M> {
     }
 }
 
-/// Returns the number of bytes that `copy` writes, and discards those bytes. After `timeout`, `copy` is stopped at its next
-/// write, and the count so far is returned.
+/// Returns the number of bytes that `copy` writes, and discards those bytes. After `timeout`, `copy` is
+/// stopped at its next write, and the count so far is returned.
 pub(super) fn measure_within(
     timeout: Duration,
     copy: impl FnOnce(&mut dyn Write) -> io::Result<()>,

@@ -60,7 +60,8 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// Joins the events of a key that one transaction has written several times. Each must continue the one before.
+/// Joins the events of a key that one transaction has written several times. Each must continue the one
+/// before.
 fn net_changes(events: &[Event]) -> Vec<Event> {
     let place = |event: &Event| (revision_of(event), event.kv.clone().unwrap().key);
     let result = |event: &Event| event.kv.clone().filter(|_| event.r#type() == EventType::Put);
@@ -266,7 +267,8 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
     assert!(matches!(one.next().await, Err(ChunkError::Compacted { oldest }) if oldest == revision.next()));
 }
 
-/// A state whose event memory holds one long value. Revision 2 has a short value, and revisions 3 and 4 have long ones.
+/// A state whose event memory holds one long value. Revision 2 has a short value, and revisions 3 and 4 have
+/// long ones.
 async fn with_long_values(disk: &Disk) -> StateMachine {
     let options = StorageOptions { watch_events_bytes: 2 << 20, ..StorageOptions::default() };
     let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
@@ -282,7 +284,8 @@ fn watch_from(state: &StateMachine, revision: u64) -> WatchStream {
     stream
 }
 
-/// The next value of a stream, or `None` if it waits for memory. The clock is paused, so it advances only when all tasks wait.
+/// The next value of a stream, or `None` if it waits for memory. The clock is paused, so it advances only
+/// when all tasks wait.
 async fn next_value(stream: &mut WatchStream) -> Option<Bytes> {
     let news = tokio::time::timeout(Duration::from_secs(5), stream.next()).await.ok()?;
     let Notification::Changes { events, .. } = news.unwrap() else { panic!("the watch has more changes") };

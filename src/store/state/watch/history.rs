@@ -14,15 +14,16 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
-/// The most rows that one read of the history visits, whether or not a watch wants them. Visiting this many takes a few milliseconds.
+/// The most rows that one read of the history visits, whether or not a watch wants them. Visiting this many
+/// takes a few milliseconds.
 const BATCH_MAX_ROWS: usize = 10_000;
 
-/// The memory limit for the changes that one call of `History::next` returns. The call stops once the limit is reached, so its
-/// last change may exceed the limit.
+/// The memory limit for the changes that one call of `History::next` returns. The call stops once the limit
+/// is reached, so its last change may exceed the limit.
 pub(super) const BATCH_MAX_BYTES: usize = 1024 * 1024;
 
-/// The most changes of one revision that one read of the history returns. Each registered watch gets its own list of these
-/// changes, so the list must stay short. A revision with more changes is read in chunks.
+/// The most changes of one revision that one read of the history returns. Each registered watch gets its own
+/// list of these changes, so the list must stay short. A revision with more changes is read in chunks.
 const REVISION_MAX_COUNT: usize = 512;
 
 /// The changes from `first` to `last`, both included.
@@ -39,8 +40,8 @@ impl Span {
     }
 }
 
-/// The position, key and kind (put or delete) of a change in the history. A reader uses them to decide whether it wants the
-/// change, before any values are read.
+/// The position, key and kind (put or delete) of a change in the history. A reader uses them to decide
+/// whether it wants the change, before any values are read.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'k> {
     pub(super) at: ChangeId,
@@ -88,8 +89,8 @@ impl Changed {
         size_of::<Event>() + self.lengths().into_iter().sum::<usize>()
     }
 
-    /// The part of [`Self::bytes`] that is taken by keys and values of at least `SHARED_MIN_BYTES`. All watches that have read
-    /// the change share one copy of such a key or value.
+    /// The part of [`Self::bytes`] that is taken by keys and values of at least `SHARED_MIN_BYTES`. All
+    /// watches that have read the change share one copy of such a key or value.
     pub(super) fn shared_bytes(&self) -> usize {
         self.lengths().into_iter().filter(|length| *length >= SHARED_MIN_BYTES).sum()
     }
@@ -103,8 +104,8 @@ fn key_value(key: &Bytes, live: KeyMeta, value: Bytes) -> KeyValue {
     KeyValue { key: key.clone(), ..read::key_value(&[], live, value) }
 }
 
-/// The result of one read of the history: the first changes of the requested span, as many as the read's limits allow. It may
-/// end in the middle of a revision.
+/// The result of one read of the history: the first changes of the requested span, as many as the read's
+/// limits allow. It may end in the middle of a revision.
 pub(super) struct Batch {
     pub(super) changes: Vec<Changed>,
     /// The part of the span that was not read.
@@ -134,8 +135,8 @@ pub(super) struct History<'a> {
 }
 
 impl History<'_> {
-    /// Reads the changes that `interest` selects, from the revision `from` up to `newest` at most. Stops earlier at `max_bytes`
-    /// or at the limit on rows, but returns only complete revisions.
+    /// Reads the changes that `interest` selects, from the revision `from` up to `newest` at most. Stops
+    /// earlier at `max_bytes` or at the limit on rows, but returns only complete revisions.
     pub(super) fn next(
         &self,
         from: Revision,
@@ -159,8 +160,9 @@ impl History<'_> {
         })
     }
 
-    /// Reads the first changes of `span`: at least one row, and more until the changes take `max_bytes` or another limit of one
-    /// read is reached. Returns `None` if some of the span is no longer available because of a compaction or an import.
+    /// Reads the first changes of `span`: at least one row, and more until the changes take `max_bytes` or
+    /// another limit of one read is reached. Returns `None` if some of the span is no longer available
+    /// because of a compaction or an import.
     pub(super) fn batch(
         &self,
         span: Span,
@@ -203,8 +205,9 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
-            // If this change has a long key or value, end the read before it, so that the next read begins with it. Watches can
-            // share one memory reservation for a long key or value only if each of their reads contains little else.
+            // If this change has a long key or value, end the read before it, so that the next read begins
+            // with it. Watches can share one memory reservation for a long key or value only if each of their
+            // reads contains little else.
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {

@@ -1,11 +1,12 @@
-//! The inbox of a watch stream: a queue of deliveries that wait to be sent to the client. A typical delivery holds one watch's
-//! events at one revision.
+//! The inbox of a watch stream: a queue of deliveries that wait to be sent to the client. A typical delivery
+//! holds one watch's events at one revision.
 //!
 //! # Invariants
 //!
-//! - All inboxes together stay within the memory limit of [`Inboxes`], apart from a few kilobytes each. A delivery that is being
-//!   sent still counts toward that limit, until its stream asks for the next delivery.
-//! - An inbox holds at most `INBOX_MAX_BYTES` of events, plus one delivery. Keys and values are shared with other inboxes.
+//! - All inboxes together stay within the memory limit of [`Inboxes`], apart from a few kilobytes each. A
+//!   delivery that is being sent still counts toward that limit, until its stream asks for the next delivery.
+//! - An inbox holds at most `INBOX_MAX_BYTES` of events, plus one delivery. Keys and values are shared with
+//!   other inboxes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,10 +18,11 @@ use tokio::sync::Notify;
 use super::large::LargeRevision;
 use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 
-/// The most deliveries that may wait in one stream's inbox. The limit is raised by one for each watch on the stream.
+/// The most deliveries that may wait in one stream's inbox. The limit is raised by one for each watch on the
+/// stream.
 ///
-/// No events are lost at this limit. If a delivery does not fit, its watch reads the events from the history once the client
-/// resumes reading.
+/// No events are lost at this limit. If a delivery does not fit, its watch reads the events from the history
+/// once the client resumes reading.
 const INBOX_MAX_COUNT: usize = 512;
 
 /// A stream's inbox accepts no more events once its events take this much memory.
@@ -49,8 +51,8 @@ impl Delivery {
     }
 }
 
-/// Counts and limits the memory of all inboxes of a node. Each inbox holds one `Arc` of this value, so the reference count
-/// approximates the number of inboxes.
+/// Counts and limits the memory of all inboxes of a node. Each inbox holds one `Arc` of this value, so the
+/// reference count approximates the number of inboxes.
 pub(super) struct Inboxes {
     bytes: AtomicUsize,
     pub(super) max_bytes: usize,
@@ -63,9 +65,9 @@ impl Inboxes {
 
     /// Whether an inbox that holds `inbox_bytes` may grow by `added_bytes`.
     ///
-    /// Any inbox may grow while all inboxes together use at most half of `max_bytes`. Beyond that, an inbox is limited to an
-    /// equal share of the other half, so that clients which have stopped reading leave memory to others. A few kilobytes are
-    /// always allowed.
+    /// Any inbox may grow while all inboxes together use at most half of `max_bytes`. Beyond that, an inbox
+    /// is limited to an equal share of the other half, so that clients which have stopped reading leave
+    /// memory to others. A few kilobytes are always allowed.
     fn have_capacity(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
         let bytes = self.bytes.load(Ordering::Relaxed) + added_bytes;
         let half = self.max_bytes / 2;
@@ -87,11 +89,11 @@ pub(super) struct Queue {
     /// Deliveries with the ids of their watches.
     waiting: VecDeque<(i64, Delivery)>,
     bytes: usize,
-    /// The size of the delivery that was taken last and may still be being sent. It stays included in `bytes` until the next
-    /// call of `take`.
+    /// The size of the delivery that was taken last and may still be being sent. It stays included in `bytes`
+    /// until the next call of `take`.
     taken_bytes: usize,
-    /// The number of watches on the stream. The queue has an extra slot for each, because one revision can cause a delivery for
-    /// every watch.
+    /// The number of watches on the stream. The queue has an extra slot for each, because one revision can
+    /// cause a delivery for every watch.
     pub(super) watch_count: usize,
 }
 
@@ -124,8 +126,8 @@ impl Queue {
         self.waiting.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Queues a delivery for the watch `id`, and returns whether it fitted. If the queue is full, it queues [`Delivery::Behind`]
-    /// instead, which makes the watch read its events from the history.
+    /// Queues a delivery for the watch `id`, and returns whether it fitted. If the queue is full, it queues
+    /// [`Delivery::Behind`] instead, which makes the watch read its events from the history.
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
         let fits = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
             && self.bytes < INBOX_MAX_BYTES

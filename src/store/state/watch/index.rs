@@ -1,16 +1,16 @@
 //! An index that finds, among thousands of watches, those that cover a changed key.
 //!
-//! Nearly all watches cover one key or a prefix. Watches of one key are found by looking up the changed key. Watches of prefixes
-//! are grouped by prefix length, and for each length, the changed key is cut to that length and looked up. Other ranges are
-//! checked one by one.
+//! Nearly all watches cover one key or a prefix. Watches of one key are found by looking up the changed key.
+//! Watches of prefixes are grouped by prefix length, and for each length, the changed key is cut to that
+//! length and looked up. Other ranges are checked one by one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use aspen_model::KeyRange;
 use bytes::Bytes;
 
-/// Maps key ranges to their watches, each identified by a number `N`. The numbers are kept in sets, so that removing one watch
-/// does not scan the many others that may have the same range.
+/// Maps key ranges to their watches, each identified by a number `N`. The numbers are kept in sets, so that
+/// removing one watch does not scan the many others that may have the same range.
 #[derive(Default)]
 pub(super) struct Index<N> {
     keys: HashMap<Bytes, BTreeSet<N>>,

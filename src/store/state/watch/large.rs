@@ -1,7 +1,8 @@
-//! Reads the watch events of revisions that are too large to hold in memory, such as the deletion of a million keys.
+//! Reads the watch events of revisions that are too large to hold in memory, such as the deletion of a
+//! million keys.
 //!
-//! The thread that delivers live changes scans such a revision once, to find the first and the last change that concern each
-//! watch. Each watch then reads that span in chunks, as fast as its client receives them.
+//! The thread that delivers live changes scans such a revision once, to find the first and the last change
+//! that concern each watch. Each watch then reads that span in chunks, as fast as its client receives them.
 //!
 //! # Invariants
 //!
@@ -21,22 +22,24 @@ use super::{Watched, WatchedState};
 use crate::mvcc::error::StateError;
 use crate::state::store::View;
 
-/// The most memory for one chunk of events, not counting its last event. Smaller chunks would save little, because an HTTP
-/// stream buffers more than this anyway.
+/// The most memory for one chunk of events, not counting its last event. Smaller chunks would save little,
+/// because an HTTP stream buffers more than this anyway.
 pub(super) const CHUNK_MAX_BYTES: usize = 128 * 1024;
 
-/// How long a large revision stays readable for a watch even if it is compacted, unless memory is short. This time is enough to
-/// send a gigabyte over a slow network. It also limits how long a stalled client keeps the database from reusing pages.
+/// How long a large revision stays readable for a watch even if it is compacted, unless memory is short. This
+/// time is enough to send a gigabyte over a slow network. It also limits how long a stalled client keeps the
+/// database from reusing pages.
 const RETAINED_MAX_MS: u64 = 120_000;
 
-/// Returns a view that keeps `revision` and the previous values of its keys readable while watches send its events. If the
-/// revision is compacted, the view may be closed after `RETAINED_MAX_MS`, or earlier if memory is short.
+/// Returns a view that keeps `revision` and the previous values of its keys readable while watches send its
+/// events. If the revision is compacted, the view may be closed after `RETAINED_MAX_MS`, or earlier if memory
+/// is short.
 pub(super) fn retain(state: &WatchedState, revision: Revision) -> View {
     state.view(Revision(revision.0 - 1), Duration::from_millis(RETAINED_MAX_MS))
 }
 
-/// Refers to the events of one watch in one large revision, without holding them in memory. There is at least one event.
-/// [`super::WatchStream::chunks`] reads them.
+/// Refers to the events of one watch in one large revision, without holding them in memory. There is at least
+/// one event. [`super::WatchStream::chunks`] reads them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LargeRevision {
     pub(super) watched: Arc<Watched>,
@@ -54,7 +57,8 @@ impl LargeRevision {
 /// Why the rest of a large revision cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
-    /// The revision was compacted. A view kept it readable for watches, but that view has expired or was closed to free memory.
+    /// The revision was compacted. A view kept it readable for watches, but that view has expired or was
+    /// closed to free memory.
     #[error("the revision was compacted while its events were read; the oldest revision is {oldest}")]
     Compacted {
         /// The oldest revision that can be watched.
@@ -67,9 +71,9 @@ pub enum ChunkError {
 
 /// Reads the events of a large revision in chunks. A clone continues from the same position.
 ///
-/// If the history is compacted at exactly this revision, the keys' previous values stay readable only until the view
-/// `large.retained` is closed. So one reader may return an event with its previous value, and another reader the same event
-/// without it.
+/// If the history is compacted at exactly this revision, the keys' previous values stay readable only until
+/// the view `large.retained` is closed. So one reader may return an event with its previous value, and
+/// another reader the same event without it.
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,
@@ -122,8 +126,8 @@ impl Chunks {
     }
 }
 
-/// For each watch, the first and the last change of a large revision that concern it. Watches with the same range and options
-/// share one entry.
+/// For each watch, the first and the last change of a large revision that concern it. Watches with the same
+/// range and options share one entry.
 pub(super) struct Spans {
     whole: Span,
     numbers: HashMap<Arc<Watched>, usize>,
@@ -132,8 +136,8 @@ pub(super) struct Spans {
 }
 
 impl Spans {
-    /// Scans `revision` to find, for each of `watches`, the first and the last change that concern it. Blocks on the disk.
-    /// Returns `None` if the revision is compacted.
+    /// Scans `revision` to find, for each of `watches`, the first and the last change that concern it. Blocks
+    /// on the disk. Returns `None` if the revision is compacted.
     pub(super) fn find(
         state: &WatchedState,
         revision: Revision,
@@ -165,8 +169,8 @@ impl Spans {
         Ok(Some(spans))
     }
 
-    /// Returns the span of changes that a watch must read, or `None` if no change concerns it. For a watch that the scan did not
-    /// cover because it began later, returns the entire revision.
+    /// Returns the span of changes that a watch must read, or `None` if no change concerns it. For a watch
+    /// that the scan did not cover because it began later, returns the entire revision.
     pub(super) fn of(&self, watched: &Watched) -> Option<Span> {
         self.numbers.get(watched).map_or(Some(self.whole), |number| self.found[*number].1)
     }

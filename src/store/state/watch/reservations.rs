@@ -1,12 +1,14 @@
-//! Reserves memory for the events that watches read from the history, in such a way that slow clients do not delay fast ones.
+//! Reserves memory for the events that watches read from the history, in such a way that slow clients do not
+//! delay fast ones.
 //!
-//! Watches that send the same long value share one reservation. Slow clients together get only a part of the memory.
+//! Watches that send the same long value share one reservation. Slow clients together get only a part of the
+//! memory.
 //!
 //! # Invariants
 //!
-//! Besides the shared keys and values, a watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of events.
-//! Encoding the events for a client may copy a long value. If it copies more than `UNCOUNTED_EVENTS_MAX_BYTES`, the encoder must
-//! charge the copy to a memory budget.
+//! Besides the shared keys and values, a watch that shares a reservation holds at most
+//! `UNCOUNTED_EVENTS_MAX_BYTES` of events. Encoding the events for a client may copy a long value. If it
+//! copies more than `UNCOUNTED_EVENTS_MAX_BYTES`, the encoder must charge the copy to a memory budget.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -22,28 +24,32 @@ use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 use crate::memory::fair_queue::{FairQueue, Flow};
 use crate::mvcc::encoding::ChangeId;
 
-/// Time after which a watch stops waiting for memory and reads the history again, so that it notices a compaction.
+/// Time after which a watch stops waiting for memory and reads the history again, so that it notices a
+/// compaction.
 const MEMORY_WAIT_MS: u64 = 30_000;
 
-/// The time that a fast client may take to read a batch of events, in addition to their transfer time at `FAST_BYTES_PER_MS`. A
-/// client that takes longer counts as slow.
+/// The time that a fast client may take to read a batch of events, in addition to their transfer time at
+/// `FAST_BYTES_PER_MS`. A client that takes longer counts as slow.
 const FAST_DELAY_MS: u64 = 250;
 const FAST_BYTES_PER_MS: u64 = 2_000;
 
-/// A future that waits for memory, and resolves to the reserved share. It resolves to `None` if the wait times out.
+/// A future that waits for memory, and resolves to the reserved share. It resolves to `None` if the wait
+/// times out.
 type Grant = BoxFuture<'static, Option<ReplyShare>>;
 
-/// A request for memory that several watches can share. It holds a position in the queue while it waits, and the memory once
-/// that is granted. Dropping the last clone gives up the position or frees the memory.
+/// A request for memory that several watches can share. It holds a position in the queue while it waits, and
+/// the memory once that is granted. Dropping the last clone gives up the position or frees the memory.
 pub(super) type Reservation = Shared<Grant>;
 
 /// The client of a watch stream: its identity in the fair queue for memory, and whether it reads slowly.
 #[derive(Clone, Copy)]
 pub(super) struct Recipient {
     flow: Flow,
-    /// Whether the client was slow to read its latest events. Events that are too small to need a reservation do not count.
+    /// Whether the client was slow to read its latest events. Events that are too small to need a reservation
+    /// do not count.
     is_slow: bool,
-    /// The time by which a fast client would have read the events that are being sent. A client that takes longer counts as slow.
+    /// The time by which a fast client would have read the events that are being sent. A client that takes
+    /// longer counts as slow.
     due_at: Option<Instant>,
 }
 
@@ -66,11 +72,12 @@ impl Recipient {
 /// The memory budget for events that were read from the history and are not sent yet.
 pub(crate) struct Reservations {
     pub(super) memory: FairQueue,
-    /// Limits the part of `memory` that slow clients may hold. A slow client waits in this queue first, and then in `memory`.
+    /// Limits the part of `memory` that slow clients may hold. A slow client waits in this queue first, and
+    /// then in `memory`.
     slow_part: FairQueue,
-    /// The existing reservations for long keys and values, which other watches may share. The map's key has three parts: the
-    /// change's ID, the size of its long keys and values, and whether the clients are slow. The size can differ for the same
-    /// change, because some watches also hold the previous value.
+    /// The existing reservations for long keys and values, which other watches may share. The map's key has
+    /// three parts: the change's ID, the size of its long keys and values, and whether the clients are slow.
+    /// The size can differ for the same change, because some watches also hold the previous value.
     joinable: Mutex<BTreeMap<(ChangeId, usize, bool), WeakShared<Grant>>>,
 }
 
@@ -84,8 +91,8 @@ impl Reservations {
         self.memory.has_waiter_of(|_| true) || self.slow_part.has_waiter_of(|_| true)
     }
 
-    /// Requests memory for these changes, or shares another watch's reservation for the same long key or value. Returns `None`
-    /// if the changes are too small to need a reservation.
+    /// Requests memory for these changes, or shares another watch's reservation for the same long key or
+    /// value. Returns `None` if the changes are too small to need a reservation.
     pub(super) fn reserve(&self, recipient: Recipient, changes: &[Changed]) -> Option<Reservation> {
         let bytes: usize = changes.iter().map(Changed::bytes).sum();
         let last = changes.last().filter(|_| bytes > UNCOUNTED_EVENTS_MAX_BYTES)?;

@@ -1,4 +1,5 @@
-//! Lets watches share one in-memory copy of each long key or value that they read. The copy is freed when no watch holds it any more.
+//! Lets watches share one in-memory copy of each long key or value that they read. The copy is freed when no
+//! watch holds it any more.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,8 +12,8 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Slice;
 use crate::mvcc::value::StoredValue;
 
-/// Watches share one copy of a key or value of at least this length. Shorter ones are not worth sharing, because they are small
-/// compared with the events that a watch holds anyway.
+/// Watches share one copy of a key or value of at least this length. Shorter ones are not worth sharing,
+/// because they are small compared with the events that a watch holds anyway.
 pub(super) const SHARED_MIN_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,14 +34,14 @@ impl AsRef<[u8]> for Owner {
 }
 
 impl SharedBytes {
-    /// Returns `key`, which lies within `row`, as `Bytes`. `row` is the stored row of the change `at`. All watches get the same
-    /// copy of a long key.
+    /// Returns `key`, which lies within `row`, as `Bytes`. `row` is the stored row of the change `at`. All
+    /// watches get the same copy of a long key.
     pub(super) fn key(&self, at: ChangeId, row: &Slice, key: &[u8]) -> Bytes {
         if key.len() < SHARED_MIN_BYTES { row.part(key) } else { self.share(Name::KeyOf(at), key.into()) }
     }
 
-    /// Returns `value`, which lies within `row`, uncompressed. `row` is the stored row of the change `at`. All watches get the
-    /// same copy of a long value.
+    /// Returns `value`, which lies within `row`, uncompressed. `row` is the stored row of the change `at`.
+    /// All watches get the same copy of a long value.
     pub(super) fn value(
         &self,
         at: ChangeId,
@@ -55,10 +56,12 @@ impl SharedBytes {
     }
 
     fn share(&self, name: Name, part: Cow<'_, [u8]>) -> Bytes {
-        // Hold the lock while copying, so that two readers cannot each make a copy. The memory budget is charged for only one.
+        // Hold the lock while copying, so that two readers cannot each make a copy. The memory budget is
+        // charged for only one.
         let mut copies = self.0.lock().expect("no code panics while it holds this lock");
         let known = copies.get(&name).and_then(Weak::upgrade);
-        // Compare the bytes before sharing the known copy: after a restore, the same change ID can refer to a different row.
+        // Compare the bytes before sharing the known copy: after a restore, the same change ID can refer to a
+        // different row.
         let copy = known.filter(|known| known[..] == part[..]).unwrap_or_else(|| {
             let copy = Arc::new(part.into_owned());
             copies.retain(|_, copy| copy.strong_count() > 0);

@@ -1,11 +1,12 @@
-//! Tracks the watches of one client stream, and produces their notifications: events, compactions and progress.
+//! Tracks the watches of one client stream, and produces their notifications: events, compactions and
+//! progress.
 //!
 //! # Invariants
 //!
 //! - Progress is reported only when no earlier event is waiting to be reported.
-//! - The revision in a progress report is never below the last revision that a watch has read. For a watch that has read none
-//!   yet, it is never below the revision before the watch's start. Otherwise a client that resumes after the reported revision
-//!   would get events twice.
+//! - The revision in a progress report is never below the last revision that a watch has read. For a watch
+//!   that has read none yet, it is never below the revision before the watch's start. Otherwise a client that
+//!   resumes after the reported revision would get events twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
@@ -23,8 +24,8 @@ use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// One read of the history is limited to about 1/N of the memory budget for such reads, where N is this number. That lets many
-/// watches catch up at once.
+/// One read of the history is limited to about 1/N of the memory budget for such reads, where N is this
+/// number. That lets many watches catch up at once.
 const BATCHES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.
@@ -35,8 +36,8 @@ pub struct WatchStream {
     open: BTreeMap<i64, OpenWatch>,
     /// The IDs of the watches that must catch up from the history, in the order in which they will read it.
     behind: VecDeque<i64>,
-    /// The read of the history that is in progress, with the id of its watch. The stream reports nothing else until that read
-    /// has finished.
+    /// The read of the history that is in progress, with the id of its watch. The stream reports nothing else
+    /// until that read has finished.
     reading: Option<(i64, Task<Read>)>,
     /// The revision that all watches must reach before the client's progress request is answered.
     progress_of: Option<Revision>,
@@ -49,16 +50,16 @@ struct OpenWatch {
     watched: Arc<Watched>,
     /// The watch's number in the registry of live watches, or `None` while it catches up from the history.
     number: Option<u64>,
-    /// If the watch is registered, the first revision that is delivered to it live. Otherwise, the next revision that it must
-    /// read from the history.
+    /// If the watch is registered, the first revision that is delivered to it live. Otherwise, the next
+    /// revision that it must read from the history.
     from: Revision,
     _open: Arc<()>,
 }
 
 impl OpenWatch {
-    /// Whether the revision `progress` may be reported to this watch's client as progress. It must be at least `from` minus one.
-    /// If a lower revision were reported and the client resumed after it, the client could get events twice, or events from
-    /// before the watch's start.
+    /// Whether the revision `progress` may be reported to this watch's client as progress. It must be at
+    /// least `from` minus one. If a lower revision were reported and the client resumed after it, the client
+    /// could get events twice, or events from before the watch's start.
     fn may_report(&self, progress: Revision) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::ProgressBelowStart) {
@@ -91,8 +92,8 @@ impl WatchStream {
         }
     }
 
-    /// Adds a watch that begins at the revision `from`, or with the next change if `from` is `None`. Returns the state's newest
-    /// revision.
+    /// Adds a watch that begins at the revision `from`, or with the next change if `from` is `None`. Returns
+    /// the state's newest revision.
     pub fn add(&mut self, id: i64, watched: Watched, from: Option<Revision>) -> Revision {
         let newest = self.state.summary().revision();
         #[cfg(madsim)]
@@ -126,18 +127,18 @@ impl WatchStream {
         queue.watch_count = self.open.len();
     }
 
-    /// Requests a progress notification. [`Self::next`] returns it once all watches have reported the changes that were applied
-    /// before this call. If a watch begins at a revision that this node has not reached yet, the notification is delayed until
-    /// the node catches up.
+    /// Requests a progress notification. [`Self::next`] returns it once all watches have reported the changes
+    /// that were applied before this call. If a watch begins at a revision that this node has not reached
+    /// yet, the notification is delayed until the node catches up.
     pub fn ask_progress(&mut self) {
         self.progress_of = self.progress_of.max(Some(self.state.summary().revision()));
     }
 
-    /// Returns the revision to report as progress for each watch in `ids`. A watch is left out if it still has events to report,
-    /// or if it begins at a revision that this node has not reached.
+    /// Returns the revision to report as progress for each watch in `ids`. A watch is left out if it still
+    /// has events to report, or if it begins at a revision that this node has not reached.
     pub fn progress_of_each(&self, ids: impl Iterator<Item = i64>) -> Vec<(i64, Revision)> {
-        // Read `seen`, the newest delivered revision, before looking at the inbox. Then all deliveries up to `seen` have already
-        // reached the inbox.
+        // Read `seen`, the newest delivered revision, before looking at the inbox. Then all deliveries up to
+        // `seen` have already reached the inbox.
         let seen = self.state.registry().seen;
         let mut busy = self.inbox.queue().ids();
         busy.extend(self.reading.as_ref().map(|(id, _)| *id));
@@ -151,8 +152,9 @@ impl WatchStream {
         Chunks::new(self.state.clone(), self.recipient, large)
     }
 
-    /// Waits for the next notification, without a timeout. Dropping the future loses nothing. The caller must have sent the
-    /// previous notification to the client, because this call releases the memory reserved for it.
+    /// Waits for the next notification, without a timeout. Dropping the future loses nothing. The caller must
+    /// have sent the previous notification to the client, because this call releases the memory reserved for
+    /// it.
     ///
     /// # Errors
     ///
@@ -230,9 +232,9 @@ impl WatchStream {
                 (Some(Notification::Large { id, large }), revision)
             }
             Read::Compacted => {
-                // The client may start a new watch at `oldest`, so `oldest` must be later than the revision that could not be
-                // read. The revision of the last compaction is not always late enough: after an import, even that revision
-                // cannot be watched.
+                // The client may start a new watch at `oldest`, so `oldest` must be later than the revision
+                // that could not be read. The revision of the last compaction is not always late enough:
+                // after an import, even that revision cannot be watched.
                 let oldest = self.state.summary().compacted().max(self.open[&id].from.next());
                 self.remove(id);
                 return Some(Notification::Compacted { id, oldest });
@@ -244,13 +246,14 @@ impl WatchStream {
         notification
     }
 
-    /// Registers the watch `id` for live delivery from the revision `from` on. If live delivery has already passed that
-    /// revision, the watch is queued to read the history instead.
+    /// Registers the watch `id` for live delivery from the revision `from` on. If live delivery has already
+    /// passed that revision, the watch is queued to read the history instead.
     fn register(&mut self, id: i64, from: Revision) {
         let watch = self.open.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: watch.watched.clone(), from, inbox: self.inbox.clone() };
         let mut registry = self.state.registry();
-        // The newest revision is read while the registry is locked, so every later write is delivered to this watch.
+        // The newest revision is read while the registry is locked, so every later write is delivered to this
+        // watch.
         (watch.number, watch.from) = (registry.add(watcher, self.state.summary().revision()), from);
         drop(registry);
         if watch.number.is_none() {
@@ -258,15 +261,16 @@ impl WatchStream {
         }
     }
 
-    /// Returns the revision with which to answer the client's progress request. Returns `None` if there is no request, or if
-    /// some watch has not caught up yet or begins at a future revision. Call it only while no watch is reading the history.
+    /// Returns the revision with which to answer the client's progress request. Returns `None` if there is no
+    /// request, or if some watch has not caught up yet or begins at a future revision. Call it only while no
+    /// watch is reading the history.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
         if self.open.is_empty() {
             return Some(self.state.summary().revision());
         }
-        // Read `seen`, the newest delivered revision, before looking at the inbox. Then all deliveries up to `seen` have already
-        // reached the inbox.
+        // Read `seen`, the newest delivered revision, before looking at the inbox. Then all deliveries up to
+        // `seen` have already reached the inbox.
         let seen = self.state.registry().seen;
         let has_all = seen >= asked && self.inbox.queue().is_empty();
         (has_all && self.open.values().all(|watch| watch.may_report(seen))).then_some(seen)
@@ -275,7 +279,8 @@ impl WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        // The lock is released after each watch, so that a stream with very many watches does not block other streams.
+        // The lock is released after each watch, so that a stream with very many watches does not block other
+        // streams.
         for number in self.open.values().filter_map(|watch| watch.number) {
             self.state.registry().remove(number);
         }
@@ -289,8 +294,8 @@ async fn read_from(
     watched: Arc<Watched>,
     from: Revision,
 ) -> Result<Read, StateError> {
-    // The store publishes new tables before it publishes their revision in its summary. So the tables that are read below
-    // include the revision `newest`.
+    // The store publishes new tables before it publishes their revision in its summary. So the tables that
+    // are read below include the revision `newest`.
     let newest = state.summary().revision();
     let wanted = watched.clone();
     let max_bytes = BATCH_MAX_BYTES.min(state.reservations.memory.usage().capacity / BATCHES_MIN_COUNT);
@@ -310,8 +315,8 @@ async fn read_from(
     })
 }
 
-/// Reads a watch's events in a large revision at once, if they fit into about one chunk. Otherwise returns `Read::Large`, so
-/// that they are read in chunks later.
+/// Reads a watch's events in a large revision at once, if they fit into about one chunk. Otherwise returns
+/// `Read::Large`, so that they are read in chunks later.
 async fn read_if_few(mut chunks: Chunks) -> Result<Read, StateError> {
     let mut events: Vec<Event> = Vec::new();
     while !chunks.is_done() {

@@ -1,8 +1,8 @@
 //! Runs each watch's reads of the history in a separate task.
 //!
-//! A watch stream is polled only while its client receives events. If a read ran inside the stream's own future, a stalled
-//! client could indefinitely hold one of the few permits to read the history. The read would also lose its position in the queue
-//! for a permit whenever `WatchStream::next` is cancelled.
+//! A watch stream is polled only while its client receives events. If a read ran inside the stream's own
+//! future, a stalled client could indefinitely hold one of the few permits to read the history. The read
+//! would also lose its position in the queue for a permit whenever `WatchStream::next` is cancelled.
 
 use std::io;
 use std::sync::Arc;
@@ -37,10 +37,11 @@ impl<T> Drop for Task<T> {
     }
 }
 
-/// Reads the history on a thread that may block, and returns the result with a memory reservation for the changes in it.
+/// Reads the history on a thread that may block, and returns the result with a memory reservation for the
+/// changes in it.
 ///
-/// If that memory is not available at once, the function drops the result, waits for the memory on behalf of `recipient`, and
-/// reads again.
+/// If that memory is not available at once, the function drops the result, waits for the memory on behalf of
+/// `recipient`, and reads again.
 pub(super) async fn read_history<T: Send + 'static>(
     state: &Arc<WatchedState>,
     recipient: Recipient,
@@ -57,8 +58,8 @@ pub(super) async fn read_history<T: Send + 'static>(
             let reading = runtime::blocking(move || {
                 (source.read_tables(|tables| read(&source.history(tables))), permit)
             });
-            // Keep the read permit until the result has a memory reservation or is dropped. There are few permits, so only a few
-            // results at a time take unreserved memory.
+            // Keep the read permit until the result has a memory reservation or is dropped. There are few
+            // permits, so only a few results at a time take unreserved memory.
             let (result, permit) = reading.await.map_err(task_error)?;
             let result = result?;
             let reservation = reserved.or_else(|| state.reservations.reserve(recipient, changes_in(&result)));

@@ -184,8 +184,9 @@ impl FileImage {
         self.lengths.push(Length { bytes: len, era: self.era });
     }
 
-    /// Puts a sector that waits for a sync on disk, whatever came before it. Returns whether an older one still
-    /// waits; none if there was none to put. Where the file got shorter since the sync, it leaves that to the next.
+    /// Puts a sector that waits for a sync on disk, whatever came before it. Returns whether an older one
+    /// still waits; none if there was none to put. Where the file got shorter since the sync, it leaves that
+    /// to the next.
     pub(super) fn write_back(&mut self, rng: &mut Xoshiro256PlusPlus) -> Option<bool> {
         let dirty = self.doubtful.iter().filter(|(_, sector)| sector.dirty);
         let dirty: Vec<(usize, u64)> = dirty.map(|(at, sector)| (*at, sector.number)).collect();

@@ -1,8 +1,8 @@
 //! The names of files: as they are seen, and as they are on disk.
 //!
-//! Changes of names are journaled: after a power cut, each directory holds the first few of those since
-//! its last sync, in order. A change that concerns several directories is ordered with all others: those before it are on
-//! disk first, and those after it are lost with it.
+//! Changes of names are journaled: after a power cut, each directory holds the first few of those since its
+//! last sync, in order. A change that concerns several directories is ordered with all others: those before
+//! it are on disk first, and those after it are lost with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -40,7 +40,8 @@ enum Change {
         to: PathBuf,
     },
     Unlink(PathBuf),
-    /// Moves a file to another directory, or a directory with all that it holds. Without `to`, it removes that.
+    /// Moves a file to another directory, or a directory with all that it holds. Without `to`, it removes
+    /// that.
     Move {
         from: PathBuf,
         to: Option<PathBuf>,

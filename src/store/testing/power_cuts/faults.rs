@@ -337,9 +337,9 @@ async fn one_failed_operation_anywhere_loses_nothing_that_was_acknowledged() {
     }
 }
 
-/// A snapshot install renames the new state, and then the sync of the directory fails. The next process sees the new
-/// name, but a power cut would undo the rename. A node that purged its log up to that state would lose both, so it syncs
-/// the directory before it relies on the name.
+/// A snapshot install renames the new state, and then the sync of the directory fails. The next process sees
+/// the new name, but a power cut would undo the rename. A node that purged its log up to that state would
+/// lose both, so it syncs the directory before it relies on the name.
 #[tokio::test]
 async fn state_that_the_next_process_finds_outlives_a_power_cut_though_its_install_failed() {
     let (meta, bytes) = snapshot_of(10).await;

@@ -1,4 +1,5 @@
-//! Snapshots that are sent while they are written and built while they arrive, with power cuts and flipped bits.
+//! Snapshots that are sent while they are written and built while they arrive, with power cuts and flipped
+//! bits.
 
 use std::io;
 use std::time::Duration;

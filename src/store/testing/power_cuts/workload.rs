@@ -1,8 +1,9 @@
 //! A node's life in steps drawn from a seed, through openraft's traits: what the steps do to the store and
 //! what they make the model expect.
 //!
-//! One step runs at a time, with all that the log does after it, and where the log is to lag behind, its syncs are
-//! held: so the order of all that reaches the disk, and with it the whole run, depends on the seed alone.
+//! One step runs at a time, with all that the log does after it, and where the log is to lag behind, its
+//! syncs are held: so the order of all that reaches the disk, and with it the whole run, depends on the seed
+//! alone.
 
 use std::io;
 

@@ -178,8 +178,8 @@ async fn a_log_that_a_newer_aspen_wrote_to_is_refused_and_not_called_damaged() {
     assert!(!error.contains("is corrupt"), "{error}");
 }
 
-/// The last write may have reached the disk in parts. What is left of it must never be taken for a part of the next one,
-/// though that stands in the same location.
+/// The last write may have reached the disk in parts. What is left of it must never be taken for a part of
+/// the next one, though that stands in the same location.
 #[tokio::test]
 async fn remains_of_a_torn_write_are_cut_off_and_never_come_back() {
     let mut torn = 0;
@@ -259,7 +259,8 @@ async fn start_marks_nothing_that_memory_has_lost_again() {
     }
 }
 
-/// Appends and purges for some segments, until all is done or the log fails. Returns the end of the acknowledged entries.
+/// Appends and purges for some segments, until all is done or the log fails. Returns the end of the
+/// acknowledged entries.
 async fn append_and_purge(log: &mut DiskLog) -> u64 {
     for from in (0..1_000).step_by(100) {
         let appended = log.blocking_append((from..from + 100).map(|index| entry(1, index, 300))).await;

@@ -1,11 +1,11 @@
-//! Merges another node's addresses from all sources: its hello, the membership, the operator's declaration of the node, DNS and
-//! gossip.
+//! Merges another node's addresses from all sources: its hello, the membership, the operator's declaration of
+//! the node, DNS and gossip.
 //!
 //! # Invariants
 //!
 //! - A dial tries the addresses of all sources, so a wrong source cannot displace a right one.
-//! - An address list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It begins with the address
-//!   that last worked, followed by the first address of each source.
+//! - An address list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It
+//!   begins with the address that last worked, followed by the first address of each source.
 
 use std::net::SocketAddr;
 
@@ -26,8 +26,8 @@ impl AddressBook {
         }
     }
 
-    /// Returns a known node with its addresses, best first. They are cut to `PEER_ADDRESSES_MAX_COUNT`, the most that fit into a
-    /// ticket.
+    /// Returns a known node with its addresses, best first. They are cut to `PEER_ADDRESSES_MAX_COUNT`, the
+    /// most that fit into a ticket.
     pub fn lookup(&self, node_id: NodeId) -> Option<Peer> {
         self.lock().merged(node_id).map(|info| limited(node_id, info))
     }
@@ -43,8 +43,8 @@ impl AddressBook {
         state.known.ids().into_iter().filter_map(|id| Some(limited(id, state.merged(id)?))).collect()
     }
 
-    /// Returns the known nodes that the caller should store on disk. Addresses from gossip, mDNS and DNS are left out, except
-    /// for the one at which a node was last reached.
+    /// Returns the known nodes that the caller should store on disk. Addresses from gossip, mDNS and DNS are
+    /// left out, except for the one at which a node was last reached.
     pub fn to_keep(&self) -> Vec<Peer> {
         let state = self.lock();
         let ids = state.known.to_store().into_iter().map(|peer| peer.node_id);
@@ -58,7 +58,8 @@ fn limited(node_id: NodeId, mut info: NodeInfo) -> Peer {
 }
 
 impl State {
-    /// Returns the `NodeInfo` of a known node, with its addresses from all sources merged, including DNS and gossip.
+    /// Returns the `NodeInfo` of a known node, with its addresses from all sources merged, including DNS and
+    /// gossip.
     pub(super) fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
         let resolved: Vec<SocketAddr> =
             self.resolved(&self.known.info(node_id)?.public_key).copied().collect();

@@ -1,5 +1,5 @@
-//! Applies the setting `peers` to the address book. [`KnownNodes`](aspen_membership::known::KnownNodes) decides which of the
-//! listed nodes are admitted.
+//! Applies the setting `peers` to the address book. [`KnownNodes`](aspen_membership::known::KnownNodes)
+//! decides which of the listed nodes are admitted.
 
 use aspen_membership::known::{AppliedPeers, Origin, PeerList};
 use aspen_model::{Peer, PublicKey};
@@ -18,8 +18,8 @@ impl AddressBook {
         }
         drop(state);
         for entry in &applied.ignored {
-            // An ignored entry's addresses can still be useful: its key may be admitted under another ID, and that node may be
-            // at these addresses.
+            // An ignored entry's addresses can still be useful: its key may be admitted under another ID, and
+            // that node may be at these addresses.
             self.note_unverified(&entry.peer.info.public_key, entry.peer.info.addresses.iter().copied());
         }
         self.notify();
@@ -30,8 +30,8 @@ impl AddressBook {
         self.lock().known.is_listed(key)
     }
 
-    /// Forgets each operator-declared node that conflicts with `peer`: it has the same ID but another public key, or the same
-    /// key but another ID. Returns the keys of the forgotten nodes. See
+    /// Forgets each operator-declared node that conflicts with `peer`: it has the same ID but another public
+    /// key, or the same key but another ID. Returns the keys of the forgotten nodes. See
     /// [`KnownNodes::forget_conflicting`](aspen_membership::known::KnownNodes::forget_conflicting).
     pub(crate) fn forget_conflicting(&self, peer: &Peer) -> Vec<PublicKey> {
         let mut state = self.lock();

@@ -14,8 +14,8 @@ use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 /// Longest name in DNS.
 const NAME_MAX_BYTES: usize = 253;
 
-/// The most addresses from DNS that are dialed for one node. It is half of the limit on a node's addresses, which leaves the
-/// other half for the addresses that the node announces itself.
+/// The most addresses from DNS that are dialed for one node. It is half of the limit on a node's addresses,
+/// which leaves the other half for the addresses that the node announces itself.
 const RESOLVED_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT / 2;
 
 /// A host name and a UDP port.
@@ -59,8 +59,8 @@ impl HostName {
         self.host.trim_end_matches('.')
     }
 
-    /// Parses an entry of the setting `initial_cluster`: a host name or an IP address, with an optional port that defaults to
-    /// `default_port`.
+    /// Parses an entry of the setting `initial_cluster`: a host name or an IP address, with an optional port
+    /// that defaults to `default_port`.
     ///
     /// # Errors
     ///
@@ -103,8 +103,8 @@ impl AddressBook {
         admitted.flat_map(|(key, names)| names.keys().map(|name| (*key, name.clone()))).collect()
     }
 
-    /// Records that `name`, a host name of the node with this key, now resolves to `addresses`. They replace the name's earlier
-    /// addresses.
+    /// Records that `name`, a host name of the node with this key, now resolves to `addresses`. They replace
+    /// the name's earlier addresses.
     pub(crate) fn resolved(&self, key: &PublicKey, name: &HostName, mut addresses: Vec<SocketAddr>) {
         addresses.truncate(RESOLVED_MAX_COUNT);
         let mut state = self.lock();

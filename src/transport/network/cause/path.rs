@@ -1,8 +1,9 @@
 //! Examines the UDP path to a node that has not answered.
 //!
-//! The kernel knows its routes, and the MTUs that routers have reported. Only a probe can detect a tunnel that drops large
-//! packets without reporting it. A probe is a packet with a reserved QUIC version. noq, the QUIC library of the other node,
-//! answers such a packet whatever its size, and repeats the probe's connection ID in the answer.
+//! The kernel knows its routes, and the MTUs that routers have reported. Only a probe can detect a tunnel
+//! that drops large packets without reporting it. A probe is a packet with a reserved QUIC version. noq, the
+//! QUIC library of the other node, answers such a packet whatever its size, and repeats the probe's
+//! connection ID in the answer.
 //!
 //! ```text
 //! probe    c0  1a 2a 3a 4a  01 ID  00     padding
@@ -19,11 +20,13 @@ use tokio::time::timeout;
 /// The UDP payload of a large probe. It is the size of QUIC's first packet (RFC 9000, section 14.1).
 const LARGE_BYTES: u16 = 1_200;
 
-/// The UDP payload of a small probe. It fits through any link, but is still larger than the answer to a probe, so the answer fits too.
+/// The UDP payload of a small probe. It fits through any link, but is still larger than the answer to a
+/// probe, so the answer fits too.
 const SMALL_BYTES: u16 = 128;
 
-/// The number of large probe packets. Each is sent between two small ones. A small MTU is reported only if all small probes are
-/// answered, and no large one. So random loss, or a node that is still starting, is not mistaken for a small MTU.
+/// The number of large probe packets. Each is sent between two small ones. A small MTU is reported only if
+/// all small probes are answered, and no large one. So random loss, or a node that is still starting, is not
+/// mistaken for a small MTU.
 const LARGE_COUNT: u8 = 4;
 
 /// How long to wait for the answers to all probes. It is enough even for a path between continents.
@@ -50,9 +53,9 @@ pub(super) fn lacks_route(ip: IpAddr) -> bool {
     matches!(open(&any, SocketAddr::new(ip, 1)), Err(Some(Obstacle::NoRoute)))
 }
 
-/// Checks the path to `addr` without sending anything. It opens a new UDP socket on the IP address of one of this endpoint's
-/// `bound` sockets, and connects it to `addr`. Returns that socket, or the obstacle that was found. `Err(None)` is a failure
-/// that says nothing about the path.
+/// Checks the path to `addr` without sending anything. It opens a new UDP socket on the IP address of one of
+/// this endpoint's `bound` sockets, and connects it to `addr`. Returns that socket, or the obstacle that was
+/// found. `Err(None)` is a failure that says nothing about the path.
 pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, Option<Obstacle>> {
     let own = bound.iter().find(|own| own.is_ipv4() == addr.is_ipv4()).ok_or(Obstacle::NoSocket)?;
     let socket = UdpSocket::bind((own.ip(), 0)).map_err(|_| None)?;
@@ -61,15 +64,16 @@ pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, 
         matches!(error.kind(), NetworkUnreachable | HostUnreachable | AddrNotAvailable)
             .then_some(Obstacle::NoRoute)
     })?;
-    // This socket option covers only IPv4. That is enough, because the kernel turns IPv6 off on a link whose MTU is too
-    // small for QUIC.
+    // This socket option covers only IPv4. That is enough, because the kernel turns IPv6 off on a link whose
+    // MTU is too small for QUIC.
     match getsockopt(&socket, sockopt::IpMtu).ok().and_then(|mtu| u16::try_from(mtu).ok()) {
         Some(mtu) if mtu < needed_mtu(addr) => Err(Some(Obstacle::Mtu(mtu))),
         _ => Ok(socket),
     }
 }
 
-/// Returns what prevents an endpoint with the `bound` sockets from reaching `addr`, if an obstacle can be observed.
+/// Returns what prevents an endpoint with the `bound` sockets from reaching `addr`, if an obstacle can be
+/// observed.
 pub(super) async fn probe(bound: &[SocketAddr], addr: SocketAddr) -> Option<Obstacle> {
     match open(bound, addr) {
         Ok(socket) => timeout(Duration::from_millis(PROBE_TIMEOUT_MS), measure(socket)).await.ok()?,

@@ -1,6 +1,6 @@
-//! Checks the public key of each incoming connection after the handshake. If the protocol is only for nodes, the connection is
-//! rejected unless the key belongs to a node that may use it. Protocols that are open to anyone, such as joining, accept any key
-//! here.
+//! Checks the public key of each incoming connection after the handshake. If the protocol is only for nodes,
+//! the connection is rejected unless the key belongs to a node that may use it. Protocols that are open to
+//! anyone, such as joining, accept any key here.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,12 +19,14 @@ use crate::wire::messages::REFUSED;
 use crate::wire::phrases::UNKNOWN_KEY_REASON;
 use crate::wire::protocols::{Callers, Protocol};
 
-/// The maximum number of rejected public keys that are remembered, in order to limit how often each is logged. While this many
-/// are remembered, further rejections are not logged, because an operator would not read about more keys than this.
+/// The maximum number of rejected public keys that are remembered, in order to limit how often each is
+/// logged. While this many are remembered, further rejections are not logged, because an operator would not
+/// read about more keys than this.
 const REJECTED_KEYS_MAX_COUNT: usize = 64;
 
-/// How long to wait before logging the rejection of an unknown public key. If the key has become known by then, nothing is
-/// logged. Rejections are normal while a node joins, because it connects to the members before all of them know about it.
+/// How long to wait before logging the rejection of an unknown public key. If the key has become known by
+/// then, nothing is logged. Rejections are normal while a node joins, because it connects to the members
+/// before all of them know about it.
 const JOINING_GRACE_MS: u64 = 5_000;
 
 /// Decides which public keys may connect to this node, and which protocols each may use.
@@ -32,8 +34,8 @@ const JOINING_GRACE_MS: u64 = 5_000;
 pub(crate) struct AllowedKeys {
     book: AddressBook,
     access: AccessList,
-    /// The keys of the members that were removed by running `aspen-node recover` on this node. Those members may still use this
-    /// node's relay, so that they can learn that they must stop.
+    /// The keys of the members that were removed by running `aspen-node recover` on this node. Those members
+    /// may still use this node's relay, so that they can learn that they must stop.
     lost: Arc<Mutex<Vec<PublicKey>>>,
 }
 
@@ -46,8 +48,8 @@ impl AllowedKeys {
         *self.lost.lock().expect("no code panics while it holds this lock") = keys;
     }
 
-    /// Whether `key` may use the node-to-node protocol `alpn`. The protocols of the control plane are only for members. The
-    /// others are also for peers that an operator has declared.
+    /// Whether `key` may use the node-to-node protocol `alpn`. The protocols of the control plane are only
+    /// for members. The others are also for peers that an operator has declared.
     pub(crate) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
         match Protocol::accepted(alpn).callers {
             Callers::Members => self.book.is_members(key),
@@ -55,7 +57,8 @@ impl AllowedKeys {
         }
     }
 
-    /// Whether `key` is known in any role: as an admitted node, as a client, or as a member that a recovery has removed.
+    /// Whether `key` is known in any role: as an admitted node, as a client, or as a member that a recovery
+    /// has removed.
     pub(crate) fn knows(&self, key: &PublicKey) -> bool {
         self.book.admitted(key).is_some()
             || self.access.client_with_key(key).is_some()
@@ -63,7 +66,8 @@ impl AllowedKeys {
     }
 }
 
-/// Limits how often rejected connection attempts are logged, by remembering when each key was last logged. Clones share their state.
+/// Limits how often rejected connection attempts are logged, by remembering when each key was last logged.
+/// Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RejectionLog(Arc<Mutex<HashMap<PublicKey, Instant>>>);
 
@@ -80,8 +84,8 @@ impl RejectionLog {
         self.note_attempt(key).is_some()
     }
 
-    /// Records a connection attempt by a rejected key. Returns `None` if the attempt should not be logged, and otherwise whether
-    /// the key was logged before.
+    /// Records a connection attempt by a rejected key. Returns `None` if the attempt should not be logged,
+    /// and otherwise whether the key was logged before.
     fn note_attempt(&self, key: PublicKey) -> Option<Call> {
         let interval = Duration::from_millis(UNAUTHENTICATED_LOG_INTERVAL_MS);
         let mut logged = self.0.lock().expect("no code panics while it holds this lock");
@@ -96,15 +100,15 @@ impl RejectionLog {
         Some(if before.is_some() { Call::Again } else { Call::First })
     }
 
-    /// Suppresses log lines about rejections of this key for up to `UNAUTHENTICATED_LOG_INTERVAL_MS`. Call it for a key that
-    /// will be admitted soon.
+    /// Suppresses log lines about rejections of this key for up to `UNAUTHENTICATED_LOG_INTERVAL_MS`. Call it
+    /// for a key that will be admitted soon.
     pub(crate) fn expect_call_of(&self, key: PublicKey) {
         self.note_attempt(key);
     }
 }
 
-/// An iroh hook that checks the caller's key after each incoming handshake. It rejects the connection unless that key may use
-/// the requested protocol.
+/// An iroh hook that checks the caller's key after each incoming handshake. It rejects the connection unless
+/// that key may use the requested protocol.
 #[derive(Debug)]
 pub(crate) struct HandshakeCheck {
     allowed_keys: AllowedKeys,
@@ -124,10 +128,11 @@ impl HandshakeCheck {
         Self { allowed_keys, log, unknown_count, metadata }
     }
 
-    /// Returns the advice to log when an unknown key tries to connect while this node is the only member of its cluster.
+    /// Returns the advice to log when an unknown key tries to connect while this node is the only member of
+    /// its cluster.
     ///
-    /// The advice depends on whether the key has tried before. A new node tries once, and then waits until it is added. A key
-    /// that keeps trying may belong to a member of a cluster that this node has forgotten.
+    /// The advice depends on whether the key has tried before. A new node tries once, and then waits until it
+    /// is added. A key that keeps trying may belong to a member of a cluster that this node has forgotten.
     fn what_it_may_mean(&self, call: Call) -> String {
         let to_add = "a new node becomes a member with `aspen member add-learner TICKET`, or by itself with a join ticket (`aspen ticket new`)";
         if call == Call::First {
@@ -145,8 +150,8 @@ impl EndpointHooks for HandshakeCheck {
         // Accept the connection without a check in two cases:
         //
         // - This node dialed it, so the handshake has already checked the other side's key.
-        // - This node has no ID yet. Other code then refuses the caller, because a member that is rejected here would suspect
-        //   that it was removed from the cluster.
+        // - This node has no ID yet. Other code then refuses the caller, because a member that is rejected
+        //   here would suspect that it was removed from the cluster.
         if connection.side() == Side::Client || !self.metadata.is_named() {
             return AfterHandshakeOutcome::Accept;
         }
@@ -161,8 +166,8 @@ impl EndpointHooks for HandshakeCheck {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.book.admitted(&key).is_some() {
-            // The caller is a declared peer, but this protocol is only for members. The peer calls again once this node's log
-            // shows that it is a member.
+            // The caller is a declared peer, but this protocol is only for members. The peer calls again once
+            // this node's log shows that it is a member.
             return refuse(reason(connection.alpn()));
         }
         self.allowed_keys.book.have_members_asked();

@@ -1,16 +1,17 @@
-//! Chooses the addresses that this node announces to its peers: in its hello (the first message of a connection), in tickets and
-//! in mDNS. The membership also gets the node's addresses from these.
+//! Chooses the addresses that this node announces to its peers: in its hello (the first message of a
+//! connection), in tickets and in mDNS. The membership also gets the node's addresses from these.
 //!
-//! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside. So each address is
-//! classified by [`Kind`], and only the addresses of the most reachable kind are announced. An address of another kind is added
-//! if members use it, or if the operator names its interface. A floating address, such as a virtual IP, is never added that way,
-//! because it may move to another machine or go away.
+//! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside.
+//! So each address is classified by [`Kind`], and only the addresses of the most reachable kind are
+//! announced. An address of another kind is added if members use it, or if the operator names its interface.
+//! A floating address, such as a virtual IP, is never added that way, because it may move to another machine
+//! or go away.
 //!
 //! # Invariants
 //!
 //! - At most [`PEER_ADDRESSES_MAX_COUNT`] addresses are announced. Other nodes refuse a ticket with more.
-//! - If all addresses fit within the limit, their order does not depend on which of them members use. So a switch to another
-//!   path does not change the announcement, and causes no new hello.
+//! - If all addresses fit within the limit, their order does not depend on which of them members use. So a
+//!   switch to another path does not change the announcement, and causes no new hello.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,8 +21,8 @@ use crate::network::interfaces::networks::{Network, Networks};
 use crate::network::interfaces::{Address, Kind};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Returns the addresses that this node should announce to its peers. It chooses from these, and leaves out those that
-/// `networks` forbids:
+/// Returns the addresses that this node should announce to its peers. It chooses from these, and leaves out
+/// those that `networks` forbids:
 ///
 /// - `bound`: the addresses of this node's sockets.
 /// - `addresses`: the addresses of the machine's interfaces.
@@ -58,15 +59,16 @@ pub(super) fn choose(
     external.chain(local).filter(|addr| taken.insert(*addr)).take(PEER_ADDRESSES_MAX_COUNT).collect()
 }
 
-/// Returns the socket address at which this node listens on `ip`, if `bound` has a wildcard socket of the same IP version. The
-/// result is `ip` with that socket's port.
+/// Returns the socket address at which this node listens on `ip`, if `bound` has a wildcard socket of the
+/// same IP version. The result is `ip` with that socket's port.
 pub(super) fn on_wildcard(bound: &[SocketAddr], ip: IpAddr) -> Option<SocketAddr> {
     let socket = bound.iter().find(|addr| addr.ip().is_unspecified() && addr.is_ipv4() == ip.is_ipv4())?;
     Some(SocketAddr::new(ip, socket.port()))
 }
 
-/// Sorts addresses by preference: first those that members use, then the source addresses of the default routes. Within each
-/// group it alternates between interfaces, so that an interface with many addresses does not displace the others.
+/// Sorts addresses by preference: first those that members use, then the source addresses of the default
+/// routes. Within each group it alternates between interfaces, so that an interface with many addresses does
+/// not displace the others.
 fn rank(usable: &[(SocketAddr, &Address)], seen: &Seen) -> Vec<SocketAddr> {
     let mut turns = BTreeMap::<_, usize>::new();
     let mut ranked = Vec::new();

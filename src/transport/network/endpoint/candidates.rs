@@ -1,12 +1,13 @@
 //! Chooses the candidates: the addresses of this machine that iroh offers to peers for hole punching.
 //!
-//! Candidates cost traffic. Every peer probes all of them after each new connection, and a distant peer also probes them once a
-//! minute. So unused private addresses are offered only while some connection lacks a direct path.
+//! Candidates cost traffic. Every peer probes all of them after each new connection, and a distant peer also
+//! probes them once a minute. So unused private addresses are offered only while some connection lacks a
+//! direct path.
 //!
 //! # Invariants
 //!
-//! No private address is offered before a connection needs it. Offering it first and withdrawing it later would not work,
-//! because iroh already sends the current candidates with each handshake.
+//! No private address is offered before a connection needs it. Offering it first and withdrawing it later
+//! would not work, because iroh already sends the current candidates with each handshake.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -26,12 +27,12 @@ pub(super) fn local_ip(connection: &Connection) -> Option<IpAddr> {
     }
 }
 
-/// Chooses which of this machine's addresses, `all`, to offer to peers for hole punching. Offers all of them if some connection
-/// lacks a direct path. Otherwise offers the public ones, and falls back to private ones only if iroh would have no address for
-/// its open connections.
+/// Chooses which of this machine's addresses, `all`, to offer to peers for hole punching. Offers all of them
+/// if some connection lacks a direct path. Otherwise offers the public ones, and falls back to private ones
+/// only if iroh would have no address for its open connections.
 ///
-/// `used` has the [`local_ip`] of each connection, which is `None` without a direct path. `external` has the addresses that iroh
-/// offers in any case.
+/// `used` has the [`local_ip`] of each connection, which is `None` without a direct path. `external` has the
+/// addresses that iroh offers in any case.
 pub(super) fn choose(
     all: &BTreeSet<SocketAddr>,
     used: &BTreeSet<Option<IpAddr>>,
@@ -44,8 +45,8 @@ pub(super) fn choose(
     if used.is_empty() || !public.is_empty() || !external.is_empty() {
         return public;
     }
-    // No public address is available, so offer private ones. Without any candidate, iroh would attempt hole punching ten times a
-    // second.
+    // No public address is available, so offer private ones. Without any candidate, iroh would attempt hole
+    // punching ten times a second.
     let working: BTreeSet<_> = all.iter().copied().filter(|addr| used.contains(&Some(addr.ip()))).collect();
     if working.is_empty() { all.clone() } else { working }
 }

@@ -1,10 +1,10 @@
-//! Congestion control. A path within one network uses CUBIC. A path between sites uses BBR, adapted so that it does not mistake
-//! random packet loss for congestion.
+//! Congestion control. A path within one network uses CUBIC. A path between sites uses BBR, adapted so that
+//! it does not mistake random packet loss for congestion.
 //!
-//! In noq, the QUIC library, both CUBIC and BBR slow down after single lost packets, so a link with 0.5 % loss carries a
-//! fraction of its rate. BBR can find a link's rate without seeing losses, so this module hides losses from BBR unless the loss
-//! rate is high. Within one network BBR is slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure
-//! the round trip.
+//! In noq, the QUIC library, both CUBIC and BBR slow down after single lost packets, so a link with 0.5 %
+//! loss carries a fraction of its rate. BBR can find a link's rate without seeing losses, so this module
+//! hides losses from BBR unless the loss rate is high. Within one network BBR is slower than CUBIC, because
+//! it nearly stops for 200 ms every few seconds to measure the round trip.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -16,26 +16,30 @@ use noq_proto::congestion::{Bbr3Config, Controller, ControllerFactory, Controlle
 /// A path whose round trip is shorter than this counts as being within one network.
 const LOCAL_ROUND_TRIP_MAX: Duration = Duration::from_millis(5);
 
-/// The loss rate at or above which loss counts as congestion. BBR applies the same threshold to each single round trip.
+/// The loss rate at or above which loss counts as congestion. BBR applies the same threshold to each single
+/// round trip.
 const CONGESTED_LOSS_RATE: f64 = 0.02;
 
-/// The weight of one packet in the moving average of the loss rate. On a link without earlier losses, eleven lost
-/// packets in a row exceed `CONGESTED_LOSS_RATE`.
+/// The weight of one packet in the moving average of the loss rate. On a link without earlier losses, eleven
+/// lost packets in a row exceed `CONGESTED_LOSS_RATE`.
 const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 
-/// The minimum pacing rate, below which a path's packets are never slowed down. After a packet loss on a nearly idle path, BBR
-/// mistakes the path's low traffic for the link's capacity. Pacing at that low rate would delay a Raft vote by a round trip. On
-/// a link that is slower than this minimum, the congestion window still limits the traffic.
+/// The minimum pacing rate, below which a path's packets are never slowed down. After a packet loss on a
+/// nearly idle path, BBR mistakes the path's low traffic for the link's capacity. Pacing at that low rate
+/// would delay a Raft vote by a round trip. On a link that is slower than this minimum, the congestion window
+/// still limits the traffic.
 const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 
 /// The pacing rate, as a percentage of the rate that BBR asks for.
 ///
-/// It is above 100 to make up for sending time that a busy thread misses. The pacer of noq, the QUIC library, carries over at
-/// most 2 ms of unused sending time. So a busy thread sends below the pacing rate, and BBR would mistake that for the link's
-/// capacity. Despite the faster pacing, the congestion window keeps the link's queue near one round trip.
+/// It is above 100 to make up for sending time that a busy thread misses. The pacer of noq, the QUIC library,
+/// carries over at most 2 ms of unused sending time. So a busy thread sends below the pacing rate, and BBR
+/// would mistake that for the link's capacity. Despite the faster pacing, the congestion window keeps the
+/// link's queue near one round trip.
 const PACING_PERCENT: u64 = 150;
 
-/// The factory that creates a `PathController` for each QUIC path. That controller chooses CUBIC or BBR by the path's round-trip time.
+/// The factory that creates a `PathController` for each QUIC path. That controller chooses CUBIC or BBR by
+/// the path's round-trip time.
 #[derive(Debug)]
 pub(super) struct ByDistance;
 
@@ -45,8 +49,9 @@ impl ControllerFactory for ByDistance {
     }
 }
 
-/// The congestion controller of one path. It begins with BBR, because BBR works only if it has seen every packet. CUBIC can take
-/// over at any time, and does so once a short round trip shows that the path is within one network.
+/// The congestion controller of one path. It begins with BBR, because BBR works only if it has seen every
+/// packet. CUBIC can take over at any time, and does so once a short round trip shows that the path is within
+/// one network.
 #[derive(Debug)]
 struct PathController {
     inner: Box<dyn Controller>,
@@ -73,8 +78,8 @@ impl PathController {
     }
 }
 
-// This lint forces every method of the trait to be implemented here. Otherwise a callback that a new version of noq adds would
-// use its empty default, and never reach the inner controller.
+// This lint forces every method of the trait to be implemented here. Otherwise a callback that a new version
+// of noq adds would use its empty default, and never reach the inner controller.
 #[deny(clippy::missing_trait_methods)]
 impl Controller for PathController {
     fn on_ack(
@@ -125,9 +130,10 @@ impl Controller for PathController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
-        // Works around BBR mistaking the heartbeats of an idle path for the link's capacity. BBR avoids that mistake only during
-        // an application-limited phase, in which it knows that the sender has little to send. The first call of `on_end_acks`
-        // ends the previous such phase, so a second call is needed to begin a new one.
+        // Works around BBR mistaking the heartbeats of an idle path for the link's capacity. BBR avoids that
+        // mistake only during an application-limited phase, in which it knows that the sender has little to
+        // send. The first call of `on_end_acks` ends the previous such phase, so a second call is needed to
+        // begin a new one.
         if app_limited && !self.is_local {
             self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
         }

@@ -7,7 +7,8 @@ use iroh::EndpointId;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, WeakConnectionHandle};
 use tokio::sync::watch;
 
-/// Tracks an endpoint's connections, both those that it has dialed and those that it has admitted. Clones share the list.
+/// Tracks an endpoint's connections, both those that it has dialed and those that it has admitted. Clones
+/// share the list.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connections(watch::Sender<Vec<WeakConnectionHandle>>);
 
@@ -57,12 +58,14 @@ impl EndpointHooks for Connections {
     }
 }
 
-/// Sends an empty datagram, which the peer's QUIC stack must acknowledge. Does nothing if the connection has just closed.
+/// Sends an empty datagram, which the peer's QUIC stack must acknowledge. Does nothing if the connection has
+/// just closed.
 pub(crate) fn ping(connection: &Connection) {
     connection.send_datagram(Bytes::new()).ok();
 }
 
-/// Returns the number of datagrams that each connection has received over iroh's selected path, keyed by the connection's `stable_id`.
+/// Returns the number of datagrams that each connection has received over iroh's selected path, keyed by the
+/// connection's `stable_id`.
 pub(crate) fn received(connections: &[Connection]) -> HashMap<usize, u64> {
     let of_one = |connection: &Connection| {
         let paths = connection.paths();
@@ -72,8 +75,8 @@ pub(crate) fn received(connections: &[Connection]) -> HashMap<usize, u64> {
     connections.iter().map(of_one).collect()
 }
 
-/// Whether any connection has received a datagram since `before`. For a connection that is new since then, any datagram
-/// counts.
+/// Whether any connection has received a datagram since `before`. For a connection that is new since then,
+/// any datagram counts.
 pub(crate) fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
     now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
 }

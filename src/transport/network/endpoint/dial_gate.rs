@@ -1,11 +1,13 @@
 //! Holds back dials that iroh would send to many old addresses of a peer.
 //!
-//! iroh 1.4.1 remembers each address that a peer has had, and no call removes one. While the peer has no connection,
-//! iroh sends every packet of a dial to all of those addresses. A packet to an unused address on a local network waits
-//! 3 s for ARP, and stays in the send buffer of the endpoint's only socket meanwhile. Linux's default buffer holds about
-//! 180 packets. So dials to one dead member with 15 old addresses would stop the heartbeats to all other members.
+//! iroh 1.4.1 remembers each address that a peer has had, and no call removes one. While the peer has no
+//! connection, iroh sends every packet of a dial to all of those addresses. A packet to an unused address on
+//! a local network waits 3 s for ARP, and stays in the send buffer of the endpoint's only socket meanwhile.
+//! Linux's default buffer holds about 180 packets. So dials to one dead member with 15 old addresses would
+//! stop the heartbeats to all other members.
 //!
-//! iroh forgets a peer's addresses after 60 s without a connection and without dials. The gate provides that silence.
+//! iroh forgets a peer's addresses after 60 s without a connection and without dials. The gate provides that
+//! silence.
 //!
 //! # Invariants
 //!
@@ -30,29 +32,33 @@ use super::connections::{Connections, has_grown, ping, received};
 use crate::network::{interfaces, key_scan};
 use crate::wire::messages;
 
-/// With up to this many old addresses on local networks, a peer is dialed freely. The dials to a dead member keep about
-/// 20 packets waiting for each address, and several members may be dead.
+/// With up to this many old addresses on local networks, a peer is dialed freely. The dials to a dead member
+/// keep about 20 packets waiting for each address, and several members may be dead.
 const FREE_LOCAL_MAX_COUNT: u32 = 1;
 
-/// With up to this many old addresses on any network, a peer is dialed freely. Distant addresses cost only traffic.
+/// With up to this many old addresses on any network, a peer is dialed freely. Distant addresses cost only
+/// traffic.
 const FREE_MAX_COUNT: u32 = 32;
 
-/// With up to this many old addresses on local networks, the send buffer holds all packets of one unanswered dial.
+/// With up to this many old addresses on local networks, the send buffer holds all packets of one unanswered
+/// dial.
 const UNPROBED_LOCAL_MAX_COUNT: u32 = 6;
 
-/// For this long after its loss, such a peer is dialed without a probe, which would not pass a NAT or a relay. With
-/// iroh's 60 s and the time of one dial, this stays below the 90 s within which a returning member must be found.
+/// For this long after its loss, such a peer is dialed without a probe, which would not pass a NAT or a
+/// relay. With iroh's 60 s and the time of one dial, this stays below the 90 s within which a returning
+/// member must be found.
 const UNPROBED_PERIOD: Duration = Duration::from_secs(10);
 
-/// With up to this many old addresses on local networks, the send buffer holds the first packet of a dial. If the peer
-/// answers that packet, the later ones go only to the address that has answered.
+/// With up to this many old addresses on local networks, the send buffer holds the first packet of a dial. If
+/// the peer answers that packet, the later ones go only to the address that has answered.
 const PROBED_LOCAL_MAX_COUNT: u32 = 128;
 
-/// For each old local address, a peer that has answered a probe gets this much time to dial this endpoint first. So of
-/// two nodes, the one whose dial takes fewer packets usually connects them.
+/// For each old local address, a peer that has answered a probe gets this much time to dial this endpoint
+/// first. So of two nodes, the one whose dial takes fewer packets usually connects them.
 const HEAD_START_PER_ADDRESS: Duration = Duration::from_millis(8);
 
-/// The pause between two dials, for each old local address. The largest dial has left the send buffer after its pause.
+/// The pause between two dials, for each old local address. The largest dial has left the send buffer after
+/// its pause.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_millis(25);
 
 /// The timeout of a probe, and the pause between two checks of a peer that has no connection.
@@ -77,8 +83,8 @@ pub(crate) struct DialGate {
 struct Schedule {
     /// When a dial first found the peer without a connection.
     lost_at: Option<Instant>,
-    /// Until this time, iroh is not asked about the peer unless the peer connects. Two questions in quick succession
-    /// would restart iroh's 60 s.
+    /// Until this time, iroh is not asked about the peer unless the peer connects. Two questions in quick
+    /// succession would restart iroh's 60 s.
     paused_until: Instant,
 }
 
@@ -155,8 +161,9 @@ impl DialGate {
                 if old.are_few() {
                     return dial().await;
                 }
-                // While the peer has a connection, iroh dials only that connection's address. But even a cancelled dial
-                // sends one more packet. So no dial begins if the peer may be dead, and its connections about to end.
+                // While the peer has a connection, iroh dials only that connection's address. But even a
+                // cancelled dial sends one more packet. So no dial begins if the peer may be dead, and its
+                // connections about to end.
                 let dial_if_alive = async {
                     self.answers_ping(peer).await;
                     dial().await
@@ -192,12 +199,13 @@ impl DialGate {
         old
     }
 
-    /// Decides whether a peer with many old addresses and no connection may be dialed now, and sets the next pause.
+    /// Decides whether a peer with many old addresses and no connection may be dialed now, and sets the next
+    /// pause.
     async fn may_dial_lost(&self, addr: &EndpointAddr, old: OldAddresses, schedule: &mut Schedule) -> bool {
         let now = Instant::now();
         schedule.paused_until = now + CHECK_INTERVAL;
-        // An endpoint that reaches no peer at all is probably the one that is cut off. It keeps dialing, because the
-        // others wait for that, and because it has no traffic to protect.
+        // An endpoint that reaches no peer at all is probably the one that is cut off. It keeps dialing,
+        // because the others wait for that, and because it has no traffic to protect.
         if !self.connections.open().iter().any(|connection| connection.side() == Side::Client) {
             schedule.lost_at = None;
         }
@@ -236,12 +244,14 @@ impl DialGate {
     }
 }
 
-/// Whether `ip` belongs to another machine on one of this machine's networks, so that packets to it wait for ARP.
+/// Whether `ip` belongs to another machine on one of this machine's networks, so that packets to it wait for
+/// ARP.
 fn is_neighbour(ip: IpAddr) -> bool {
     interfaces::current().iter().any(|own| own.net.contains(&ip)) && !interfaces::has(ip)
 }
 
-/// Whether the peer presents its key at one of the given addresses. Each probe has its own socket, unknown to iroh.
+/// Whether the peer presents its key at one of the given addresses. Each probe has its own socket, unknown to
+/// iroh.
 async fn answers_probe(peer: &EndpointAddr) -> bool {
     let addresses: Vec<SocketAddr> = peer.ip_addrs().copied().collect();
     let mut probes: FuturesUnordered<_> =

@@ -39,8 +39,8 @@ async fn announce(id: EndpointId, book: AddressBook, mut addresses: watch::Recei
         let own = addresses.borrow_and_update().clone();
         if !own.is_empty() {
             let data = EndpointData::new(own.into_iter().map(TransportAddr::Ip).collect());
-            // The mDNS lookup is rebuilt after each change of this node's addresses, because an interface leaves the multicast
-            // group when it loses its address.
+            // The mDNS lookup is rebuilt after each change of this node's addresses, because an interface
+            // leaves the multicast group when it loses its address.
             match MdnsAddressLookup::builder().service_name(SERVICE).build(id) {
                 Ok(lookup) => {
                     lookup.publish(&data);

@@ -1,7 +1,7 @@
 //! Controls what netwatch, iroh's network monitor, learns of this machine's interfaces and routes (ADR 0060).
 //!
-//! By default, iroh offers its peers every address that netwatch finds, and netwatch scans the routes after each change. Neither
-//! behavior can be turned off by a setting.
+//! By default, iroh offers its peers every address that netwatch finds, and netwatch scans the routes after
+//! each change. Neither behavior can be turned off by a setting.
 
 use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -24,19 +24,19 @@ use crate::network::interfaces::{self, Address};
 use crate::network::open_sockets;
 use crate::network::relay_mux::RelayMux;
 
-/// The pause before each attempt to cancel netwatch's subscription to route changes. There are several attempts, because
-/// netwatch subscribes in its own task, and may not have done so yet.
+/// The pause before each attempt to cancel netwatch's subscription to route changes. There are several
+/// attempts, because netwatch subscribes in its own task, and may not have done so yet.
 const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 
-/// Whether the machine's network interfaces are hidden from iroh. This is a global because the interface list that netwatch sees
-/// is also set for the whole process.
+/// Whether the machine's network interfaces are hidden from iroh. This is a global because the interface list
+/// that netwatch sees is also set for the whole process.
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
-/// Configures which of the machine's addresses netwatch, iroh's network monitor, can see in a node's process. Normally it sees
-/// none, so that iroh knows only the addresses that Aspen gives it.
+/// Configures which of the machine's addresses netwatch, iroh's network monitor, can see in a node's process.
+/// Normally it sees none, so that iroh knows only the addresses that Aspen gives it.
 ///
-/// The exception is a node that learns its public address from its relay. iroh asks the relay for that address only if it has
-/// found an interface. So such a node lets iroh see the addresses that `best` selects.
+/// The exception is a node that learns its public address from its relay. iroh asks the relay for that
+/// address only if it has found an interface. So such a node lets iroh see the addresses that `best` selects.
 pub fn configure_node(relay: &Relay, networks: Networks) {
     interfaces::subscribe();
     let is_hidden = match relay {
@@ -48,8 +48,8 @@ pub fn configure_node(relay: &Relay, networks: Networks) {
     show_only(move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks) });
 }
 
-/// Configures netwatch, iroh's network monitor, for a client's process. It then sees only those of the machine's addresses that
-/// `best` selects.
+/// Configures netwatch, iroh's network monitor, for a client's process. It then sees only those of the
+/// machine's addresses that `best` selects.
 pub(crate) fn configure_client() {
     show_only(|| best(&interfaces::list(), &Networks::default()));
 }
@@ -77,8 +77,8 @@ fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
     vec![Interface::new("best", ips.into_iter().map(Into::into))]
 }
 
-/// Binds a node's endpoint, and starts a task that cancels netwatch's subscription to the kernel's route changes. After that,
-/// netwatch reads the machine's interfaces again only when Aspen notifies it.
+/// Binds a node's endpoint, and starts a task that cancels netwatch's subscription to the kernel's route
+/// changes. After that, netwatch reads the machine's interfaces again only when Aspen notifies it.
 pub(crate) fn bind(builder: Builder) -> BoxFuture<'static, Result<Endpoint, BindError>> {
     Box::pin(async move {
         let endpoint = builder.bind().await?;

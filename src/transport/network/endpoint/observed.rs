@@ -1,13 +1,13 @@
-//! Tracks the addresses from which other members see this endpoint's packets arrive. Behind NAT these are the router's
-//! addresses, which the node cannot discover by itself.
+//! Tracks the addresses from which other members see this endpoint's packets arrive. Behind NAT these are the
+//! router's addresses, which the node cannot discover by itself.
 //!
 //! iroh offers these addresses to its peers as candidates for hole punching.
 //!
 //! # Invariants
 //!
 //! - At most one NAT address is kept for each member: the latest that it has reported.
-//! - At most `OBSERVED_MAX_COUNT` NAT addresses are advertised. The choice does not depend on the order of the reports, so a
-//!   repeated report changes nothing.
+//! - At most `OBSERVED_MAX_COUNT` NAT addresses are advertised. The choice does not depend on the order of
+//!   the reports, so a repeated report changes nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,25 +23,29 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::network::interfaces;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// The maximum number of NAT addresses that this node advertises to its peers. An ordinary NAT has one for each uplink. A
-/// symmetric NAT shows each member a different address, which no other member can use, so advertising more would not help.
+/// The maximum number of NAT addresses that this node advertises to its peers. An ordinary NAT has one for
+/// each uplink. A symmetric NAT shows each member a different address, which no other member can use, so
+/// advertising more would not help.
 const OBSERVED_MAX_COUNT: usize = 4;
 
-/// The maximum length of `Seen::local`, the list of this machine's own addresses at which members have seen it. The limit leaves
-/// space for the NAT addresses, so that both lists always fit into the node's announced addresses.
+/// The maximum length of `Seen::local`, the list of this machine's own addresses at which members have seen
+/// it. The limit leaves space for the NAT addresses, so that both lists always fit into the node's announced
+/// addresses.
 const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
 
-/// The source addresses that members see on this endpoint's packets, split into NAT addresses and this machine's own.
+/// The source addresses that members see on this endpoint's packets, split into NAT addresses and this
+/// machine's own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
     /// The reported addresses that belong to NAT routers. This node advertises them to its peers.
     pub(super) external: BTreeSet<SocketAddr>,
-    /// The reported addresses that belong to this machine, the most recently reported first. The machine may no longer have some
-    /// of them.
+    /// The reported addresses that belong to this machine, the most recently reported first. The machine may
+    /// no longer have some of them.
     pub(super) local: Vec<SocketAddr>,
 }
 
-/// Collects the addresses at which members report seeing this endpoint, and has iroh advertise those that belong to a NAT router.
+/// Collects the addresses at which members report seeing this endpoint, and has iroh advertise those that
+/// belong to a NAT router.
 #[derive(Debug)]
 pub(crate) struct ObservedAddresses {
     endpoint: Endpoint,
@@ -57,7 +61,8 @@ impl ObservedAddresses {
         Self { endpoint, reports: Mutex::default(), seen, _advertising }
     }
 
-    /// Returns the NAT routers' addresses that this node advertises. The set is empty if the node is not behind NAT.
+    /// Returns the NAT routers' addresses that this node advertises. The set is empty if the node is not
+    /// behind NAT.
     pub(crate) fn get(&self) -> BTreeSet<SocketAddr> {
         self.seen.borrow().external.clone()
     }
@@ -68,8 +73,9 @@ impl ObservedAddresses {
 
     /// Records that the member `by` sees this endpoint's packets arrive from `addr`.
     ///
-    /// If `addr` is a NAT address that no member has reported before, the other members' reports may be outdated. `is_current`
-    /// must say whether a member can still update its report. The reports of those that cannot are then dropped.
+    /// If `addr` is a NAT address that no member has reported before, the other members' reports may be
+    /// outdated. `is_current` must say whether a member can still update its report. The reports of those
+    /// that cannot are then dropped.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
         let mut seen = self.seen.borrow().clone();
@@ -90,7 +96,8 @@ impl ObservedAddresses {
     }
 }
 
-/// Returns up to `OBSERVED_MAX_COUNT` of the reported addresses, preferring those that the most members have reported.
+/// Returns up to `OBSERVED_MAX_COUNT` of the reported addresses, preferring those that the most members have
+/// reported.
 fn choose(reports: &BTreeMap<NodeId, SocketAddr>) -> BTreeSet<SocketAddr> {
     let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     for addr in reports.values() {
@@ -115,8 +122,9 @@ async fn advertise(endpoint: Endpoint, mut changes: watch::Receiver<Seen>) {
     }
 }
 
-/// Returns the peer's address on the connection's selected path, and the number of datagrams received on that path. Returns
-/// `None` if the path is relayed, or if the address is loopback or IPv6 link-local, and so useless to a third machine.
+/// Returns the peer's address on the connection's selected path, and the number of datagrams received on that
+/// path. Returns `None` if the path is relayed, or if the address is loopback or IPv6 link-local, and so
+/// useless to a third machine.
 pub(crate) fn observe(connection: &Connection) -> Option<(SocketAddr, u64)> {
     let paths = connection.paths();
     let path = paths.iter().find(|path| path.is_selected())?;

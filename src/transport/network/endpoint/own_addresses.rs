@@ -1,8 +1,10 @@
-//! Keeps the iroh endpoint up to date when this machine's addresses change, in place of iroh's own network monitor.
+//! Keeps the iroh endpoint up to date when this machine's addresses change, in place of iroh's own network
+//! monitor.
 //!
 //! # Invariants
 //!
-//! No connection is affected when the machine gains or loses an address that this node neither announces nor uses.
+//! No connection is affected when the machine gains or loses an address that this node neither announces nor
+//! uses.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,14 +27,16 @@ use crate::network::interfaces::{self, Address, Kind, is_private};
 use crate::network::open_sockets;
 use crate::wire::messages::DIAL_AGAIN;
 
-/// Pause between two checks of which connections lack a direct path. A longer pause keeps such a connection on a relay for longer.
+/// Pause between two checks of which connections lack a direct path. A longer pause keeps such a connection
+/// on a relay for longer.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// The shortest pause between two updates of the endpoint's addresses. Each new connection triggers an update, so the pause
-/// limits the work that a flood of connections causes.
+/// The shortest pause between two updates of the endpoint's addresses. Each new connection triggers an
+/// update, so the pause limits the work that a flood of connections causes.
 const PAUSE_MS: u64 = 50;
 
-/// Starts a task that keeps this node's announced addresses up to date. Returns a receiver of those addresses, and the task's handle.
+/// Starts a task that keeps this node's announced addresses up to date. Returns a receiver of those
+/// addresses, and the task's handle.
 pub(super) async fn start(
     endpoint: Endpoint,
     networks: Networks,
@@ -81,8 +85,8 @@ struct OwnAddresses {
     addresses: Arc<[Address]>,
     announced: watch::Sender<Vec<SocketAddr>>,
     offered: BTreeSet<SocketAddr>,
-    /// The network rules that were last installed in the sockets' packet filters, and iroh's count of network changes at that
-    /// time. The sockets are configured again if either changes.
+    /// The network rules that were last installed in the sockets' packet filters, and iroh's count of network
+    /// changes at that time. The sockets are configured again if either changes.
     configured: Option<(Rules, u64)>,
 }
 
@@ -114,8 +118,9 @@ impl OwnAddresses {
         }
     }
 
-    /// Returns those of `addresses` whose appearance or removal can affect a network path. That is all of them, except private
-    /// addresses of containers or of networks within this machine. Even those are included if this node announces them.
+    /// Returns those of `addresses` whose appearance or removal can affect a network path. That is all of
+    /// them, except private addresses of containers or of networks within this machine. Even those are
+    /// included if this node announces them.
     fn relevant<'a>(&self, addresses: &'a [Address]) -> Vec<&'a Address> {
         let announced = self.announced.borrow();
         let is_relevant = |own: &&Address| {
@@ -127,8 +132,8 @@ impl OwnAddresses {
         addresses.iter().filter(is_relevant).collect()
     }
 
-    /// Closes each connection that this node has dialed from a local address that the machine no longer has. Otherwise QUIC
-    /// would keep sending from that address until the path times out.
+    /// Closes each connection that this node has dialed from a local address that the machine no longer has.
+    /// Otherwise QUIC would keep sending from that address until the path times out.
     fn leave_lost_addresses(&self) {
         for connection in self.connections.open() {
             let is_lost = local_ip(&connection).is_some_and(|ip| !ip.is_loopback() && !interfaces::has(ip));
@@ -143,8 +148,9 @@ impl OwnAddresses {
         if self.iroh_sees_interfaces {
             return;
         }
-        // Also offer the source addresses of the default routes, even floating ones. Probes for hole punching are sent from
-        // such an address, and a firewall admits replies only to the address that the probes came from.
+        // Also offer the source addresses of the default routes, even floating ones. Probes for hole punching
+        // are sent from such an address, and a firewall admits replies only to the address that the probes
+        // came from.
         let sources = self.addresses.iter().filter(|own| own.is_default && rules.permits(own.net.addr()));
         let sources = sources.filter_map(|own| announced::on_wildcard(&self.bound, own.net.addr()));
         let all = announced.iter().copied().chain(sources).filter(|addr| !external.contains(addr)).collect();

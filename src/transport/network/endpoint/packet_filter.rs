@@ -1,8 +1,8 @@
-//! Compiles a socket filter, with which the kernel drops incoming datagrams from networks that the settings `iroh_allow` and
-//! `iroh_deny` do not permit.
+//! Compiles a socket filter, with which the kernel drops incoming datagrams from networks that the settings
+//! `iroh_allow` and `iroh_deny` do not permit.
 //!
-//! Filtering incoming datagrams is enough to block a path, whatever the other node's settings are, because QUIC uses a path only
-//! after a reply has arrived over it.
+//! Filtering incoming datagrams is enough to block a path, whatever the other node's settings are, because
+//! QUIC uses a path only after a reply has arrived over it.
 
 use std::net::{IpAddr, SocketAddr};
 

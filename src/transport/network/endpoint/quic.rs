@@ -12,43 +12,46 @@ use super::reach::Relay;
 /// Streams that one peer may have open at a time on one connection.
 pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 
-/// The most unread bytes that an admitted peer may have sent on all streams of a connection together. It is enough for
-/// eight busy streams.
+/// The most unread bytes that an admitted peer may have sent on all streams of a connection together. It is
+/// enough for eight busy streams.
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// The receive window of one stream, which is the most unread bytes that a peer may send on it. That is enough to keep sending
-/// at 100 Mbit/s while a lost packet is resent, which takes two round trips of 80 ms.
+/// The receive window of one stream, which is the most unread bytes that a peer may send on it. That is
+/// enough to keep sending at 100 Mbit/s while a lost packet is resent, which takes two round trips of 80 ms.
 ///
-/// The window must stay below the total size of 2,048 minimum-size packets. noq, the QUIC library, closes a connection if a
-/// stream has more than 1,024 gaps. A larger window could have that many if every second packet were lost.
+/// The window must stay below the total size of 2,048 minimum-size packets. noq, the QUIC library, closes a
+/// connection if a stream has more than 1,024 gaps. A larger window could have that many if every second
+/// packet were lost.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
-/// The most QUIC paths of one connection. A connection uses only a few at a time. But noq, the QUIC library, never frees the IDs
-/// of some failed paths, so spare IDs are needed (`connection/worn_out.rs`).
+/// The most QUIC paths of one connection. A connection uses only a few at a time. But noq, the QUIC library,
+/// never frees the IDs of some failed paths, so spare IDs are needed (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
-/// The number of keep-alive pings that are sent on a path within its idle timeout. That timeout starts only at the first
-/// unanswered packet. So with fewer pings, a connection takes longer to notice a dead path and switch to another.
+/// The number of keep-alive pings that are sent on a path within its idle timeout. That timeout starts only
+/// at the first unanswered packet. So with fewer pings, a connection takes longer to notice a dead path and
+/// switch to another.
 const PINGS_PER_PATH_TIMEOUT: u32 = 4;
 
-/// How much later than the dialing side the accepting side of a connection schedules its keep-alive ping. The dialer's ping then
-/// arrives first, and makes the second ping unnecessary. The delay covers a round trip within one network, and a timer that
-/// fires late.
+/// How much later than the dialing side the accepting side of a connection schedules its keep-alive ping. The
+/// dialer's ping then arrives first, and makes the second ping unnecessary. The delay covers a round trip
+/// within one network, and a timer that fires late.
 const PING_DELAY_MS: u64 = 50;
 
-/// The interval of QUIC's built-in pings on connections that Aspen keeps alive itself, in `connection/keep_alive.rs`. It is the
-/// longest interval that iroh allows.
+/// The interval of QUIC's built-in pings on connections that Aspen keeps alive itself, in
+/// `connection/keep_alive.rs`. It is the longest interval that iroh allows.
 const RARE_PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The buffer for received datagrams. It is small, because the only datagrams are pings, which nothing reads.
 const DATAGRAM_BUFFER_BYTES: usize = 256;
 
-/// The most streams that a caller may open before it is admitted. One stream carries its hello or its ticket. A second is
-/// allowed only so that this node can detect a caller that opens more streams without waiting for the answer to the first.
+/// The most streams that a caller may open before it is admitted. One stream carries its hello or its ticket.
+/// A second is allowed only so that this node can detect a caller that opens more streams without waiting for
+/// the answer to the first.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 
-/// The receive window of a connection whose caller is not admitted yet. Such a caller needs to send only its hello, which has a
-/// few hundred bytes.
+/// The receive window of a connection whose caller is not admitted yet. Such a caller needs to send only its
+/// hello, which has a few hundred bytes.
 pub(crate) const WIRE_UNKNOWN_WINDOW_BYTES: u32 = 64 * 1024;
 
 pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
@@ -61,8 +64,8 @@ pub(crate) fn quic_to_peer(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransp
     with_rare_pings(dialing(timeouts), relay, interval, timeouts.idle).build()
 }
 
-/// QUIC's settings for an incoming connection from an unknown caller. [`let_loose`] raises its limits once the caller
-/// is admitted.
+/// QUIC's settings for an incoming connection from an unknown caller. [`let_loose`] raises its limits once
+/// the caller is admitted.
 pub(crate) fn quic_of_unknown(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
     accepting(timeouts, relay).build()
 }
@@ -77,17 +80,17 @@ fn dialing(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
 }
 
 fn accepting(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfigBuilder {
-    // QUIC uses the shorter of the two sides' idle timeouts. The accepting side offers a long one, so that a calling node's own
-    // timeout applies, and a client has time to move to another network.
+    // QUIC uses the shorter of the two sides' idle timeouts. The accepting side offers a long one, so that a
+    // calling node's own timeout applies, and a client has time to move to another network.
     quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
         .default_path_keep_alive_interval(timeouts.path_idle / PINGS_PER_PATH_TIMEOUT + ping_delay(relay))
         .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
 }
 
-/// Makes QUIC's keep-alive pings rare, and its idle timeouts long, if the node uses no relay. Frequent pings let a connection
-/// switch quickly from a dead path to another, but without a relay there is no other path. `connection/keep_alive.rs` then
-/// detects dead connections, and QUIC's timers are only a fallback.
+/// Makes QUIC's keep-alive pings rare, and its idle timeouts long, if the node uses no relay. Frequent pings
+/// let a connection switch quickly from a dead path to another, but without a relay there is no other path.
+/// `connection/keep_alive.rs` then detects dead connections, and QUIC's timers are only a fallback.
 fn with_rare_pings(
     builder: QuicTransportConfigBuilder,
     relay: &Relay,
@@ -111,8 +114,8 @@ pub(crate) fn let_loose(connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(WIRE_STREAMS_MAX_COUNT));
 }
 
-// noq can panic when it asks the peer to change its acknowledgement frequency. So `clippy.toml` forbids the method that enables
-// such requests, and this attribute enforces that here.
+// noq can panic when it asks the peer to change its acknowledgement frequency. So `clippy.toml` forbids the
+// method that enables such requests, and this attribute enforces that here.
 #[deny(clippy::disallowed_methods)]
 pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
     let idle = timeouts.idle.try_into().expect("the idle timeout is some seconds");
@@ -129,14 +132,15 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_concurrent_uni_streams(VarInt::from_u32(0))
 }
 
-/// Returns how much later than the dialing side the accepting side sends its keep-alive ping. The dialer's ping and its
-/// acknowledgement show both sides that the path works, so the delayed ping is normally never sent. Without the delay, two nodes
-/// on one network would both ping at the same moment.
+/// Returns how much later than the dialing side the accepting side sends its keep-alive ping. The dialer's
+/// ping and its acknowledgement show both sides that the path works, so the delayed ping is normally never
+/// sent. Without the delay, two nodes on one network would both ping at the same moment.
 fn ping_delay(relay: &Relay) -> Duration {
     match relay {
         Relay::Disabled => Duration::from_millis(PING_DELAY_MS),
-        // With a relay, both sides must ping, so there is no delay. Acknowledgements take the direct path even if it is dead.
-        // The dialing side then hears from this side only through this side's own pings, which arrive over the relay.
+        // With a relay, both sides must ping, so there is no delay. Acknowledgements take the direct path
+        // even if it is dead. The dialing side then hears from this side only through this side's own pings,
+        // which arrive over the relay.
         Relay::N0 | Relay::Url(_) => Duration::ZERO,
     }
 }

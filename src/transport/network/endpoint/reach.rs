@@ -83,7 +83,8 @@ pub struct Reach {
     pub relay: Relay,
     /// Which kinds of paths to use.
     pub paths: Paths,
-    /// A proof that this node holds a join ticket. The node presents it to the cluster's relays while they do not know its key yet.
+    /// A proof that this node holds a join ticket. The node presents it to the cluster's relays while they do
+    /// not know its key yet.
     pub pass: Option<RelayPass>,
 }
 
@@ -124,10 +125,11 @@ impl Reach {
     }
 }
 
-/// Builds iroh's configuration for the relay at `url`. If `pass` is given, it is presented to the relay as a proof that this
-/// node holds a join ticket.
+/// Builds iroh's configuration for the relay at `url`. If `pass` is given, it is presented to the relay as a
+/// proof that this node holds a join ticket.
 pub(crate) fn config(url: RelayUrl, pass: Option<&RelayPass>) -> RelayConfig {
-    // Enable iroh's discovery of its public address only for an `https` relay, because that discovery needs TLS.
+    // Enable iroh's discovery of its public address only for an `https` relay, because that discovery needs
+    // TLS.
     let discovery = (url.scheme() == "https").then(Default::default);
     let config = RelayConfig::new(url, discovery);
     match pass {

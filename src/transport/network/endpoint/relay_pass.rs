@@ -1,4 +1,5 @@
-//! The relay pass: a proof that a node holds a join ticket. A relay accepts it from a joining node whose key it does not know yet.
+//! The relay pass: a proof that a node holds a join ticket. A relay accepts it from a joining node whose key
+//! it does not know yet.
 
 use aspen_model::{PublicKey, SecretHash};
 use data_encoding::HEXLOWER;
@@ -7,12 +8,13 @@ use subtle::ConstantTimeEq;
 
 use crate::ticket::join::JoinTicket;
 
-/// The prefix of the bytes that are hashed into a relay pass, so that a pass differs from every hash made for another purpose.
-/// It must stay stable.
+/// The prefix of the bytes that are hashed into a relay pass, so that a pass differs from every hash made for
+/// another purpose. It must stay stable.
 const DOMAIN: &[u8] = b"aspen relay pass 1";
 
-/// Proves to a relay that the node with a given public key holds a join ticket. The pass may cross the network unencrypted,
-/// because it is useless with any other key, and the ticket's secret cannot be derived from it.
+/// Proves to a relay that the node with a given public key holds a join ticket. The pass may cross the
+/// network unencrypted, because it is useless with any other key, and the ticket's secret cannot be derived
+/// from it.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("RelayPass")]
 pub struct RelayPass(String);
@@ -32,7 +34,8 @@ impl RelayPass {
         &self.0
     }
 
-    /// Whether `shown`, the pass that a caller presented, is valid for the caller's `key` and any one of `tickets`.
+    /// Whether `shown`, the pass that a caller presented, is valid for the caller's `key` and any one of
+    /// `tickets`.
     pub(crate) fn is_good(shown: &str, key: &PublicKey, tickets: &[SecretHash]) -> bool {
         tickets.iter().any(|hash| bool::from(Self::new(hash, key).0.as_bytes().ct_eq(shown.as_bytes())))
     }

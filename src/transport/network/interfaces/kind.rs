@@ -5,7 +5,8 @@
 //! - an address that may move to another machine or go away (`Floating`)
 //! - an address that a container runtime has created (`Container`)
 //!
-//! A doubtful address counts as `Own`, because failing to announce a reachable address does more harm than announcing a useless one.
+//! A doubtful address counts as `Own`, because failing to announce a reachable address does more harm than
+//! announcing a useless one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,8 +24,8 @@ const CONTAINER_PREFIXES: [&str; 15] = [
     "ovn-k8s-", "podman", "tunl0", "virbr", "weave",
 ];
 
-/// The class of one of this machine's addresses. The variants are ordered by how likely such an address is to be reachable from
-/// outside, most likely first.
+/// The class of one of this machine's addresses. The variants are ordered by how likely such an address is to
+/// be reachable from outside, most likely first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Own,
@@ -44,8 +45,8 @@ pub(super) fn classify(links: &BTreeMap<u32, Link>, defaults: &[Option<IpAddr>])
     for port in links.values() {
         let leads_to_guest = matches!(port.driver, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Dummy));
         if let Some(bridge) = port.controller {
-            // A veth usually leads to a container or VM on this machine. But if this node itself runs in a container, its uplink
-            // is a veth too, with a name such as `eth0`.
+            // A veth usually leads to a container or VM on this machine. But if this node itself runs in a
+            // container, its uplink is a veth too, with a name such as `eth0`.
             *has_uplink.entry(bridge).or_default() |= !leads_to_guest || port.name.starts_with("eth");
         }
     }
@@ -55,8 +56,8 @@ pub(super) fn classify(links: &BTreeMap<u32, Link>, defaults: &[Option<IpAddr>])
             link.addresses.iter().map(|(net, _)| *net).filter(|net| !is_single(net)).collect();
         for (position, (net, flags)) in link.addresses.iter().enumerate() {
             let is_default = defaults.contains(&Some(net.addr()));
-            // An alias is an extra address that may move or go away. On an IPv6 address, the flag `Secondary` means that it is
-            // temporary.
+            // An alias is an extra address that may move or go away. On an IPv6 address, the flag `Secondary`
+            // means that it is temporary.
             let is_alias = flags.intersects(AddressHeaderFlags::Secondary | AddressHeaderFlags::Deprecated)
                 || is_single(net) && subnets.iter().any(|subnet| subnet.contains(net));
             let is_additional = is_single(net)

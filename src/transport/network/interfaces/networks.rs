@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! A path is permitted if its local address is allowed, and neither its local nor its remote address is denied.
+//! A path is permitted if its local address is allowed, and neither its local nor its remote address is
+//! denied.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -68,7 +69,8 @@ impl Network {
 pub struct Networks {
     /// If this list is not empty, the node uses only those of its addresses that are in these networks.
     pub allow: Vec<Network>,
-    /// The node uses no direct path whose local or remote address is in these networks, even if `allow` permits it.
+    /// The node uses no direct path whose local or remote address is in these networks, even if `allow`
+    /// permits it.
     pub deny: Vec<Network>,
 }
 
@@ -80,11 +82,11 @@ impl Networks {
         Rules { allowed: (!self.allow.is_empty()).then(|| resolve(&self.allow)), denied: resolve(&self.deny) }
     }
 
-    /// Removes from `info` those addresses of another node that this node must not dial. `bound` has the addresses of this
-    /// node's own sockets.
+    /// Removes from `info` those addresses of another node that this node must not dial. `bound` has the
+    /// addresses of this node's own sockets.
     pub fn restrict(&self, info: &mut NodeInfo, bound: &[SocketAddr]) {
-        // Skip addresses at which this node itself listens. A node at another site may have the same private address, but
-        // dialing it would reach this node.
+        // Skip addresses at which this node itself listens. A node at another site may have the same private
+        // address, but dialing it would reach this node.
         let is_wildcard_port = |port| bound.iter().any(|own| own.ip().is_unspecified() && own.port() == port);
         info.addresses.retain(|addr| !(is_wildcard_port(addr.port()) && interfaces::has(addr.ip())));
         if *self != Self::default() {
@@ -101,7 +103,8 @@ impl Networks {
     }
 }
 
-/// The allowed and denied [`Networks`], with each interface name resolved to that interface's current addresses.
+/// The allowed and denied [`Networks`], with each interface name resolved to that interface's current
+/// addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rules {
     pub(crate) allowed: Option<Vec<IpNet>>,

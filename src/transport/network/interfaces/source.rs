@@ -1,12 +1,14 @@
 //! Which of this machine's addresses a packet is sent from.
 //!
-//! With IPv6's privacy extensions, the kernel prefers a temporary address, and replaces that address every day. To its
-//! peers, a node would seem to move each time. So a node sends from its stable address, which it announces anyway.
+//! With IPv6's privacy extensions, the kernel prefers a temporary address, and replaces that address every
+//! day. To its peers, a node would seem to move each time. So a node sends from its stable address, which it
+//! announces anyway.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 
-/// Returns the source address from which a node sends to `ip`, or `None` if there is no route. No packet is sent.
+/// Returns the source address from which a node sends to `ip`, or `None` if there is no route. No packet is
+/// sent.
 pub(crate) fn source_for(ip: IpAddr) -> Option<IpAddr> {
     look_up(ip, prefer_stable_source)
 }
@@ -24,7 +26,8 @@ fn look_up(ip: IpAddr, configure: impl Fn(&UdpSocket)) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Makes an IPv6 socket prefer stable source addresses to temporary ones (RFC 5014). Any other socket stays as it is.
+/// Makes an IPv6 socket prefer stable source addresses to temporary ones (RFC 5014). Any other socket stays
+/// as it is.
 #[expect(unsafe_code, reason = "socket2, rustix and nix lack this option")]
 pub(crate) fn prefer_stable_source(socket: &impl AsRawFd) {
     let preference = libc::IPV6_PREFER_SRC_PUBLIC;

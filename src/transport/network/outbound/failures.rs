@@ -1,4 +1,5 @@
-//! Records the last result of each step in connecting to a host: the name lookup, the proxy and the certificate.
+//! Records the last result of each step in connecting to a host: the name lookup, the proxy and the
+//! certificate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -6,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use crate::network::cause::Cause;
 
-/// Time for which a recorded failure is still reported. iroh retries an unreachable relay at least twice in this time.
+/// Time for which a recorded failure is still reported. iroh retries an unreachable relay at least twice in
+/// this time.
 const FAILURE_KEPT_MS: u64 = 60_000;
 
-/// The most results that are kept, which is enough for a few steps of each relay and each member. Beyond that, the oldest result
-/// is dropped.
+/// The most results that are kept, which is enough for a few steps of each relay and each member. Beyond
+/// that, the oldest result is dropped.
 const RESULTS_MAX_COUNT: usize = 256;
 
-/// A connection step that is still in progress after this time is recorded as failed. So a cause is already known when the dial
-/// times out.
+/// A connection step that is still in progress after this time is recorded as failed. So a cause is already
+/// known when the dial times out.
 pub(super) const STALLED_AFTER_MS: u64 = 2_000;
 
 const _: () = assert!(STALLED_AFTER_MS < crate::WIRE_CONNECT_TIMEOUT_MS);
@@ -25,8 +27,8 @@ pub(crate) enum Step {
     Proxy {
         port: u16,
     },
-    /// The fallback from a failed proxy to a direct connection. A cause that is recorded for this step says why the proxy was
-    /// bypassed.
+    /// The fallback from a failed proxy to a direct connection. A cause that is recorded for this step says
+    /// why the proxy was bypassed.
     Bypass {
         port: u16,
     },
@@ -40,7 +42,8 @@ type Results = BTreeMap<(String, Step), (Instant, Option<Cause>)>;
 pub(crate) struct Failures(Arc<Mutex<Results>>);
 
 impl Failures {
-    /// Records the result of a connection step for `host`, replacing the previous one. A `cause` of `None` means success.
+    /// Records the result of a connection step for `host`, replacing the previous one. A `cause` of `None`
+    /// means success.
     pub(crate) fn note(&self, host: &str, step: Step, cause: Option<Cause>) {
         let mut results = self.lock();
         results.insert((bare(host).to_owned(), step), (Instant::now(), cause));
@@ -50,8 +53,8 @@ impl Failures {
         }
     }
 
-    /// Records a step as failed because it is taking too long. If the step's previous attempt failed, that attempt's cause is
-    /// kept instead of `cause`, because it is more specific.
+    /// Records a step as failed because it is taking too long. If the step's previous attempt failed, that
+    /// attempt's cause is kept instead of `cause`, because it is more specific.
     pub(super) fn note_stalled(&self, host: &str, step: Step, cause: Cause) {
         let last = self.lock().get(&(bare(host).to_owned(), step)).and_then(|(_, last)| last.clone());
         self.note(host, step, last.or(Some(cause)));
@@ -65,15 +68,16 @@ impl Failures {
         self.select(|_| true)
     }
 
-    /// Returns why the last connection to `host` and `port` bypassed the proxy, or `None` if it did not. Unlike other results,
-    /// this one does not expire, because the connection stays open.
+    /// Returns why the last connection to `host` and `port` bypassed the proxy, or `None` if it did not.
+    /// Unlike other results, this one does not expire, because the connection stays open.
     pub(crate) fn bypass(&self, host: &str, port: u16) -> Option<Cause> {
         self.lock().get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
     }
 
     fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Cause> {
         let results = self.lock();
-        // A failed name lookup is not reported for a host that is reached through a proxy, because the proxy resolves the name itself.
+        // A failed name lookup is not reported for a host that is reached through a proxy, because the proxy
+        // resolves the name itself.
         let is_proxied = |host: &str| {
             results.keys().any(|(other, step)| other == host && matches!(step, Step::Proxy { .. }))
         };

@@ -1,13 +1,14 @@
 //! The gateway: a local HTTP proxy on loopback, which iroh is given in place of the operator's proxy.
 //!
-//! iroh uses one proxy for all relays and for its whole lifetime. It supports neither `NO_PROXY` nor a fallback to a direct
-//! connection, and it logs the proxy's credentials. The gateway avoids these problems by letting [`Upstream`] open each
-//! connection to a relay.
+//! iroh uses one proxy for all relays and for its whole lifetime. It supports neither `NO_PROXY` nor a
+//! fallback to a direct connection, and it logs the proxy's credentials. The gateway avoids these problems by
+//! letting [`Upstream`] open each connection to a relay.
 //!
 //! # Invariants
 //!
-//! The gateway serves only callers that know its random password, so other users of the machine cannot use the real proxy's
-//! credentials through it. The node's log drops the lines in which iroh prints that password.
+//! The gateway serves only callers that know its random password, so other users of the machine cannot use
+//! the real proxy's credentials through it. The node's log drops the lines in which iroh prints that
+//! password.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -34,8 +35,8 @@ use url::Url;
 
 use super::upstream::Upstream;
 
-/// The maximum number of connections that the local proxy has accepted, but whose tunnel is not established yet. Further
-/// connections wait. iroh opens a few for each relay.
+/// The maximum number of connections that the local proxy has accepted, but whose tunnel is not established
+/// yet. Further connections wait. iroh opens a few for each relay.
 const ARRIVALS_MAX_COUNT: usize = 64;
 
 /// Time for an accepted connection to establish its tunnel. iroh itself waits no longer than this.
@@ -44,8 +45,8 @@ const ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 /// Pause after a failure to accept, such as for a lack of descriptors.
 const ACCEPT_RETRY_MS: u64 = 100;
 
-/// The local HTTP proxy on loopback through which iroh connects to relays. Dropping it closes its port. Each tunnel stays open
-/// until one of its two sides closes.
+/// The local HTTP proxy on loopback through which iroh connects to relays. Dropping it closes its port. Each
+/// tunnel stays open until one of its two sides closes.
 #[derive(Debug)]
 pub(super) struct Gateway {
     pub(super) url: Url,
@@ -100,8 +101,8 @@ async fn forward(request: Request<Incoming>, upstream: &Upstream) -> Option<Stat
     let authority = request.uri().authority()?.to_string();
     let far = upstream.connect(&format!("http://{authority}").parse().ok()?).await?;
     if request.method() != Method::CONNECT {
-        // A request other than `CONNECT` is iroh's probe of an `http` relay. Forward it, and return only the response's status,
-        // which is all that iroh uses.
+        // A request other than `CONNECT` is iroh's probe of an `http` relay. Forward it, and return only the
+        // response's status, which is all that iroh uses.
         let probe = Request::get(request.uri().path()).header(HOST, authority);
         return Some(exchange(far, probe).await.ok()?.0.status());
     }

@@ -1,6 +1,7 @@
 //! Resolves the host names of relays and proxies with the operating system's resolver, and keeps no cache.
 //!
-//! iroh's own resolver is not used, because it falls back to public DNS servers and misses changes of the hosts file.
+//! iroh's own resolver is not used, because it falls back to public DNS servers and misses changes of the
+//! hosts file.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -22,8 +23,8 @@ type Lookup = Shared<BoxFuture<'static, Result<Vec<IpAddr>, String>>>;
 /// A DNS resolver for iroh that asks the operating system. Clones share the lookups in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SystemResolver {
-    /// The lookups in progress, by host name. Each stays here until a caller has seen its result. So a slow lookup takes only
-    /// one thread however often it is retried, and a later attempt gets its result.
+    /// The lookups in progress, by host name. Each stays here until a caller has seen its result. So a slow
+    /// lookup takes only one thread however often it is retried, and a later attempt gets its result.
     running: Arc<Mutex<HashMap<String, Lookup>>>,
     failures: Failures,
 }
@@ -37,7 +38,8 @@ impl SystemResolver {
         DnsResolver::custom(self.clone())
     }
 
-    /// Returns the addresses of a URL's host, which is a name or an IP address. The caller must set a timeout.
+    /// Returns the addresses of a URL's host, which is a name or an IP address. The caller must set a
+    /// timeout.
     pub(super) async fn lookup(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             return Ok(vec![ip]);
@@ -48,8 +50,8 @@ impl SystemResolver {
         result
     }
 
-    /// Like [`Self::lookup`], but also records the outcome in `failures`, so that an unreachable relay can be explained. A
-    /// stalled lookup, or addresses that this machine has no route to, are recorded as failures.
+    /// Like [`Self::lookup`], but also records the outcome in `failures`, so that an unreachable relay can be
+    /// explained. A stalled lookup, or addresses that this machine has no route to, are recorded as failures.
     pub(super) async fn lookup_relay(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let mut lookup = std::pin::pin!(self.lookup(host));
         let result = match timeout(Duration::from_millis(STALLED_AFTER_MS), &mut lookup).await {
@@ -107,8 +109,9 @@ impl Resolver for SystemResolver {
         self.select(host, |ip| if let IpAddr::V6(ip) = ip { Some(ip) } else { None })
     }
 
-    /// Looks up TXT records with iroh's resolver and the system's DNS servers, because `getaddrinfo` does not return such
-    /// records. They are needed only with the relay setting `n0`, to look up nodes' addresses in n0's public service.
+    /// Looks up TXT records with iroh's resolver and the system's DNS servers, because `getaddrinfo` does not
+    /// return such records. They are needed only with the relay setting `n0`, to look up nodes' addresses in
+    /// n0's public service.
     fn lookup_txt(&self, host: String) -> BoxFuture<'static, Result<BoxIter<TxtRecordData>, DnsError>> {
         Box::pin(async move {
             let resolver = DnsResolver::builder().with_system_defaults().disable_fallback().build();

@@ -1,5 +1,5 @@
-//! Verifies TLS certificates against the system's CAs and the built-in public CAs. Records each result, so that a failed
-//! connection can be explained.
+//! Verifies TLS certificates against the system's CAs and the built-in public CAs. Records each result, so
+//! that a failed connection can be explained.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -17,8 +17,8 @@ use crate::network::cause::Cause;
 
 #[derive(Debug)]
 pub(super) struct SystemTrust {
-    /// The certificate verifier with the trusted CAs. It is loaded only when needed, because reading the CAs opens hundreds of
-    /// files, and a node without relays never needs them.
+    /// The certificate verifier with the trusted CAs. It is loaded only when needed, because reading the CAs
+    /// opens hundreds of files, and a node without relays never needs them.
     verifier: OnceLock<CaFile>,
     failures: Failures,
 }
@@ -28,8 +28,8 @@ impl SystemTrust {
         Arc::new(Self { verifier: OnceLock::new(), failures })
     }
 
-    /// Reads the CAs now, on a thread that may block. Otherwise the first TLS handshake would read them, and block a thread that
-    /// also serves health probes.
+    /// Reads the CAs now, on a thread that may block. Otherwise the first TLS handshake would read them, and
+    /// block a thread that also serves health probes.
     pub(super) async fn load(self: &Arc<Self>) -> io::Result<()> {
         let trust = self.clone();
         Ok(tokio::task::spawn_blocking(move || _ = trust.verifier()).await?)
@@ -42,7 +42,8 @@ impl SystemTrust {
 
     pub(super) fn client_config(self: &Arc<Self>) -> ClientConfig {
         let mut config = self.for_iroh().client_config(provider()).expect("the verifier exists already");
-        // Never resume a TLS session, because a resumed session would still work after the server's certificate has expired.
+        // Never resume a TLS session, because a resumed session would still work after the server's
+        // certificate has expired.
         config.resumption = Resumption::disabled();
         config
     }

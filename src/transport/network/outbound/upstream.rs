@@ -1,5 +1,5 @@
-//! Opens a connection to a relay through the proxy. It connects directly if the proxy fails, is slow, or does not apply to that
-//! relay. The caller must set a timeout.
+//! Opens a connection to a relay through the proxy. It connects directly if the proxy fails, is slow, or does
+//! not apply to that relay. The caller must set a timeout.
 
 use std::io;
 use std::sync::{Arc, Once};
@@ -20,8 +20,8 @@ use super::resolver::SystemResolver;
 use super::trust::SystemTrust;
 use crate::network::cause::Cause;
 
-/// How long a connection through the proxy is tried alone, before a direct connection to the relay is attempted too. So an
-/// unresponsive proxy delays each connection by this much.
+/// How long a connection through the proxy is tried alone, before a direct connection to the relay is
+/// attempted too. So an unresponsive proxy delays each connection by this much.
 const PROXY_HEAD_START_MS: u64 = 1_000;
 
 const _: () = assert!(PROXY_HEAD_START_MS < STALLED_AFTER_MS);
@@ -31,8 +31,8 @@ pub(super) struct Upstream {
     proxy: Proxy,
     resolver: SystemResolver,
     failures: Failures,
-    /// The TLS settings for an `https` proxy. They use a separate verifier, so that the proxy's bad certificate is reported as a
-    /// failure of the proxy, and not of a relay.
+    /// The TLS settings for an `https` proxy. They use a separate verifier, so that the proxy's bad
+    /// certificate is reported as a failure of the proxy, and not of a relay.
     tls: Arc<ClientConfig>,
     warning: Once,
 }
@@ -91,8 +91,8 @@ impl Upstream {
                     }
                     Err(error) => {
                         of_direct = error.to_string();
-                        // While the proxy has not answered, keep retrying the direct connection. Otherwise a proxy that hangs
-                        // would keep this node from reaching a relay that starts meanwhile.
+                        // While the proxy has not answered, keep retrying the direct connection. Otherwise a
+                        // proxy that hangs would keep this node from reaching a relay that starts meanwhile.
                         if !proxied.is_terminated() {
                             direct = try_direct().boxed().fuse();
                         }

@@ -1,4 +1,5 @@
-//! The relay server that a node can run for its own cluster. It forwards datagrams between endpoints that have no direct path.
+//! The relay server that a node can run for its own cluster. It forwards datagrams between endpoints that
+//! have no direct path.
 //!
 //! It speaks plain HTTP. A caller must prove that it owns its public key, and must be one of these:
 //!
@@ -10,12 +11,13 @@
 //!
 //! # Invariants
 //!
-//! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections in total. A further caller is refused, and is told that
-//!   the limit is reached. Connections that are not admitted yet have their own limit (`relay_listener.rs`), so unauthenticated
-//!   callers cannot use up these slots.
-//! - A key that is no longer admitted cannot open a new connection. Its open connections stay for at least `RELAY_GRACE_MS`, and
-//!   are closed by the second periodic check after it lost its admission.
-//! - Datagrams that a connection does not read are dropped. To its users, a relay is a network that may lose datagrams.
+//! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections in total. A further caller is
+//!   refused, and is told that the limit is reached. Connections that are not admitted yet have their own
+//!   limit (`relay_listener.rs`), so unauthenticated callers cannot use up these slots.
+//! - A key that is no longer admitted cannot open a new connection. Its open connections stay for at least
+//!   `RELAY_GRACE_MS`, and are closed by the second periodic check after it lost its admission.
+//! - Datagrams that a connection does not read are dropped. To its users, a relay is a network that may lose
+//!   datagrams.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,13 +41,13 @@ use crate::network::relay_listener::{self, RELAY_HANDSHAKE_TIMEOUT_MS, handlers}
 use crate::ticket::node::public_key;
 use crate::wire::phrases::NOT_ADMITTED;
 
-/// The interval at which the relay checks whether its connected callers are still admitted. A membership change triggers a check
-/// at once. A revoked client or ticket is noticed only by this periodic check.
+/// The interval at which the relay checks whether its connected callers are still admitted. A membership
+/// change triggers a check at once. A revoked client or ticket is noticed only by this periodic check.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// The minimum time for which a revoked client or a removed member keeps its connection to the relay. The relay may be its only
-/// way to reach the members, and so to learn that they now refuse it. The time is long enough for a second attempt if the first
-/// refusal is lost.
+/// The minimum time for which a revoked client or a removed member keeps its connection to the relay. The
+/// relay may be its only way to reach the members, and so to learn that they now refuse it. The time is long
+/// enough for a second attempt if the first refusal is lost.
 const RELAY_GRACE_MS: u64 = 8_000;
 
 const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
@@ -57,7 +59,8 @@ const FULL: &str = "this relay has reached its connection limit";
 pub struct RelayServer {
     /// This node's endpoint, which knows the public keys that may use the relay.
     pub endpoint: Arc<NodeEndpoint>,
-    /// Reads the replicated state, to look up join tickets and joining nodes. It is `None` on a node whose data is corrupt.
+    /// Reads the replicated state, to look up join tickets and joining nodes. It is `None` on a node whose
+    /// data is corrupt.
     pub reader: Option<StateReader>,
     /// The socket on which the relay accepts connections.
     pub listener: TcpListener,
@@ -117,8 +120,8 @@ impl AccessControl for RelayAccess {
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
         }
-        // Trigger a query of the other members for their member lists. The rejected caller may have joined the cluster in a log
-        // entry that this node has not received yet.
+        // Trigger a query of the other members for their member lists. The rejected caller may have joined
+        // the cluster in a log entry that this node has not received yet.
         self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
         if self.endpoint.rejection_log.should_log(key) {
@@ -150,7 +153,8 @@ impl RelayAccess {
         true
     }
 
-    /// Whether a caller may use the relay. This is checked when the caller connects, and repeatedly afterwards.
+    /// Whether a caller may use the relay. This is checked when the caller connects, and repeatedly
+    /// afterwards.
     fn admits(&self, client: &RelayClient) -> bool {
         let Self { endpoint, reader, .. } = self;
         let key = public_key(&client.id);
@@ -158,7 +162,8 @@ impl RelayAccess {
             return true;
         }
         let Some(reader) = reader else { return false };
-        // A machine that may apply for a node ID needs the relay to send its application, or to learn why it gets no ID.
+        // A machine that may apply for a node ID needs the relay to send its application, or to learn why it
+        // gets no ID.
         let may_apply = || {
             endpoint.book.is_listed(&key)
                 || reader
@@ -167,9 +172,9 @@ impl RelayAccess {
                     .flatten()
                     .is_some_and(|it| returns_to_vote(&it, reader.clock().now_ms()).is_some())
         };
-        // Whether the caller has redeemed a join ticket, but has not become a member yet. Records of members do not count here,
-        // because a removed member's record may remain in the state. Current members were already accepted above, through the
-        // address book.
+        // Whether the caller has redeemed a join ticket, but has not become a member yet. Records of members
+        // do not count here, because a removed member's record may remain in the state. Current members were
+        // already accepted above, through the address book.
         let is_on_its_way = || {
             let nodes = reader.admitted();
             nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
@@ -182,8 +187,9 @@ impl RelayAccess {
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
     }
 
-    /// Runs forever, and checks the relay's clients periodically and after each change of the address book. A client that may no
-    /// longer use the relay is disconnected once the checks have found that for at least `RELAY_GRACE_MS`.
+    /// Runs forever, and checks the relay's clients periodically and after each change of the address book. A
+    /// client that may no longer use the relay is disconnected once the checks have found that for at least
+    /// `RELAY_GRACE_MS`.
     async fn keep_watch(&self, service: &RelayService) {
         let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));

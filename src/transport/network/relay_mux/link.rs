@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //!
-//! An outage that lasts `WARN_AFTER_MS` logs one warning, and one more line when it ends. If the relay refuses this machine's
-//! key, the warning says so. If the refusals begin after the first warning, a second one is logged.
+//! An outage that lasts `WARN_AFTER_MS` logs one warning, and one more line when it ends. If the relay
+//! refuses this machine's key, the warning says so. If the refusals begin after the first warning, a second
+//! one is logged.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -22,7 +23,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::wire::phrases::NOT_ADMITTED;
 
-/// The most messages that may be queued for the connection to the relay. iroh's own queues hold about as many.
+/// The most messages that may be queued for the connection to the relay. iroh's own queues hold about as
+/// many.
 const QUEUE_MAX_COUNT: usize = 256;
 
 /// The most messages that are written to the relay between two flushes.
@@ -31,8 +33,8 @@ const BATCH_MAX_COUNT: usize = 32;
 /// Pause between two pings.
 const PING_INTERVAL_MS: u64 = 2_000;
 
-/// Timeout for connecting to the relay, and for receiving the next message on an open connection. Traffic does not wait this
-/// long for a dead relay: the relay multiplexer switches to another relay much sooner.
+/// Timeout for connecting to the relay, and for receiving the next message on an open connection. Traffic
+/// does not wait this long for a dead relay: the relay multiplexer switches to another relay much sooner.
 const RESPONSE_TIMEOUT_MS: u64 = 8_000;
 
 /// Initial pause before reconnecting to the relay. The pause doubles with each failure.
@@ -41,8 +43,8 @@ const RETRY_MIN_MS: u64 = 50;
 /// Longest pause before reconnecting to the relay.
 const RETRY_MAX_MS: u64 = 2_000;
 
-/// How long the relay must be unreachable before a warning is logged. Restarting the node that hosts the relay takes less time,
-/// so a restart causes no warning.
+/// How long the relay must be unreachable before a warning is logged. Restarting the node that hosts the
+/// relay takes less time, so a restart causes no warning.
 const WARN_AFTER_MS: u64 = 10_000;
 
 const _: () = assert!(3 * PING_INTERVAL_MS < RESPONSE_TIMEOUT_MS);
@@ -55,8 +57,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Spawns a task that connects to the relay at `url`, and reconnects after each failure. The task calls `deliver` with the
-    /// datagrams that arrive from peers.
+    /// Spawns a task that connects to the relay at `url`, and reconnects after each failure. The task calls
+    /// `deliver` with the datagrams that arrive from peers.
     pub(super) fn open(
         url: RelayUrl,
         client: ClientBuilder,
@@ -116,8 +118,9 @@ impl LinkTask {
                     }
                     let connected_at = Instant::now();
                     let reason = self.carry(client).await;
-                    // Reset the backoff only if the connection has lasted a while. Otherwise a relay that closes each connection
-                    // at once would be retried more often than one that refuses connections.
+                    // Reset the backoff only if the connection has lasted a while. Otherwise a relay that
+                    // closes each connection at once would be retried more often than one that refuses
+                    // connections.
                     if connected_at.elapsed() > Duration::from_millis(RETRY_MAX_MS) {
                         pause_ms = RETRY_MIN_MS;
                     }
@@ -148,13 +151,14 @@ impl LinkTask {
         }
     }
 
-    /// Sends and receives datagrams over the relay connection until it fails. Returns the reason for the failure.
+    /// Sends and receives datagrams over the relay connection until it fails. Returns the reason for the
+    /// failure.
     async fn carry(&mut self, client: Client) -> String {
         let (stream, sink) = client.split();
         let local = stream.local_addr();
         let moved = async {
-            // Poll whether this machine still has the connection's local IP address, because TCP does not notice when that
-            // address is removed.
+            // Poll whether this machine still has the connection's local IP address, because TCP does not
+            // notice when that address is removed.
             while !local.is_some_and(|addr| {
                 UdpSocket::bind((addr.ip(), 0))
                     .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
@@ -191,8 +195,9 @@ async fn read(mut stream: ClientStream, queue: &mpsc::Sender<ClientToRelayMsg>, 
     }
 }
 
-/// Writes the queued messages and periodic pings to the relay, and returns the error if a write fails. No timeout is needed
-/// here: a blocked write stops the pings, so the relay's replies stop and [`read`] times out.
+/// Writes the queued messages and periodic pings to the relay, and returns the error if a write fails. No
+/// timeout is needed here: a blocked write stops the pings, so the relay's replies stop and [`read`] times
+/// out.
 async fn write(mut sink: ClientSink, queued: &mut mpsc::Receiver<ClientToRelayMsg>) -> String {
     let mut pings = tokio::time::interval(Duration::from_millis(PING_INTERVAL_MS));
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,6 +1,7 @@
 //! A peer's stand-in at the loopback relay: a client of that relay, under the peer's key, without a socket.
 //!
-//! The relay's library keeps the client's side of its encoding private, so this file reads and writes the frames:
+//! The relay's library keeps the client's side of its encoding private, so this file reads and writes the
+//! frames:
 //!
 //! ```text
 //! datagram   type  key (32 bytes)  ECN  contents
@@ -28,18 +29,20 @@ use iroh_relay::server::streams::RelayedStream;
 use iroh_relay::server::{Metrics, OnDisconnectGuard, RelayService};
 use tokio::sync::mpsc;
 
-/// The maximum number of frames from one remote peer that may wait for delivery to the loopback relay. Further frames are dropped.
+/// The maximum number of frames from one remote peer that may wait for delivery to the loopback relay.
+/// Further frames are dropped.
 const QUEUE_MAX_COUNT: usize = 256;
 
 /// Size of a datagram frame's header after the type byte: the key and the ECN byte.
 const HEADER_BYTES: usize = EndpointId::LENGTH + 1;
 
-/// An in-process client of the loopback relay that represents one remote peer. Dropping it disconnects it from that relay.
+/// An in-process client of the loopback relay that represents one remote peer. Dropping it disconnects it
+/// from that relay.
 pub(super) struct StandIn(mpsc::Sender<Bytes>);
 
 impl StandIn {
-    /// Registers an in-process client with the loopback relay `service`, under the key of `peer`. `send` is called with the
-    /// datagrams that iroh addresses to that peer.
+    /// Registers an in-process client with the loopback relay `service`, under the key of `peer`. `send` is
+    /// called with the datagrams that iroh addresses to that peer.
     pub(super) fn register(
         service: &RelayService,
         metrics: Arc<Metrics>,
@@ -62,7 +65,8 @@ impl StandIn {
         }
     }
 
-    /// Whether the loopback relay has disconnected this in-process client, which then can no longer deliver its peer's datagrams.
+    /// Whether the loopback relay has disconnected this in-process client, which then can no longer deliver
+    /// its peer's datagrams.
     pub(super) fn has_ended(&self) -> bool {
         self.0.is_closed()
     }
@@ -83,8 +87,8 @@ fn encode(to: EndpointId, Datagrams { segment_size, contents, .. }: &Datagrams) 
     frame.into()
 }
 
-/// Extracts the datagrams from a frame that the loopback relay has sent. Returns `None` for any other kind of frame, or a
-/// truncated one.
+/// Extracts the datagrams from a frame that the loopback relay has sent. Returns `None` for any other kind of
+/// frame, or a truncated one.
 fn decode(mut frame: Bytes) -> Option<Datagrams> {
     let kind = frame.try_get_u8().ok()?;
     let is_batch = kind == FrameType::RelayToClientDatagramBatch as u8;
@@ -96,8 +100,8 @@ fn decode(mut frame: Bytes) -> Option<Datagrams> {
     Some(Datagrams { ecn: None, segment_size, contents: frame })
 }
 
-/// The in-memory channel over which the loopback relay exchanges frames with a stand-in. It replaces the WebSocket that a real
-/// relay client would use.
+/// The in-memory channel over which the loopback relay exchanges frames with a stand-in. It replaces the
+/// WebSocket that a real relay client would use.
 struct Frames {
     queued: mpsc::Receiver<Bytes>,
     queue: mpsc::WeakSender<Bytes>,

@@ -1,8 +1,8 @@
-//! The protocol by which a machine applies for a node ID (ADR 0056). The machine sends its application to a member, and gets the
-//! leader's decision back.
+//! The protocol by which a machine applies for a node ID (ADR 0056). The machine sends its application to a
+//! member, and gets the leader's decision back.
 //!
-//! The TLS handshake proves the keys of both sides. The hello message that opens other peer connections is skipped, because it
-//! states the caller's node ID, which is not decided yet.
+//! The TLS handshake proves the keys of both sides. The hello message that opens other peer connections is
+//! skipped, because it states the caller's node ID, which is not decided yet.
 //!
 //! # Invariants
 //!
@@ -28,7 +28,8 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
 
-/// Size limit of an answer to an application. The largest answer lists sixteen members with their addresses and relays.
+/// Size limit of an answer to an application. The largest answer lists sixteen members with their addresses
+/// and relays.
 pub(crate) const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
 /// A request from a machine that is applying for a node ID. Add new variants only at the end.
@@ -47,8 +48,8 @@ pub struct ApplyRequest {
     pub cluster_id: ClusterId,
     /// The machine's request for a new node ID.
     pub application: Application,
-    /// A random secret that the applying machine has generated. The machine may later use it as its join ticket. See
-    /// [`ApplyCall::own_secret`].
+    /// A random secret that the applying machine has generated. The machine may later use it as its join
+    /// ticket. See [`ApplyCall::own_secret`].
     pub own_secret: JoinSecret,
     /// The secret of the machine's join ticket, if it has one.
     pub ticket: Option<JoinSecret>,
@@ -57,11 +58,11 @@ pub struct ApplyRequest {
     pub position: Option<Position>,
 }
 
-/// Sends `request` to `node` on a new connection, and returns the answer. Returns `None` if the node does not answer, or if its
-/// release lacks this protocol.
+/// Sends `request` to `node` on a new connection, and returns the answer. Returns `None` if the node does not
+/// answer, or if its release lacks this protocol.
 pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> BoxFuture<'a, Option<Answer>> {
-    // A node behind NAT may be listed with neither an address nor a relay. So if `node` has no relay, try to reach it through
-    // this node's relay.
+    // A node behind NAT may be listed with neither an address nor a relay. So if `node` has no relay, try to
+    // reach it through this node's relay.
     let relay_url = node.relay_url.clone().or_else(|| endpoint.own_peer().info.relay_url);
     let addr = endpoint_addr(&endpoint.dialable(&NodeInfo { relay_url, ..node.clone() }));
     Box::pin(async move {
@@ -79,9 +80,9 @@ pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> Box
     })
 }
 
-/// Answers one request of a machine that applies for a node ID, and closes `connection`. Returns whether this node recognizes
-/// the caller's public key. It does if the key is listed in the settings, may connect to this node, or belongs to a machine that
-/// the leader has removed automatically.
+/// Answers one request of a machine that applies for a node ID, and closes `connection`. Returns whether this
+/// node recognizes the caller's public key. It does if the key is listed in the settings, may connect to this
+/// node, or belongs to a machine that the leader has removed automatically.
 pub(crate) async fn serve(endpoint: &NodeEndpoint, handlers: &Handlers, connection: &Connection) -> bool {
     let key = public_key(&connection.remote_id());
     let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
@@ -108,8 +109,8 @@ async fn answer(
     key: PublicKey,
     request: Ask,
 ) -> Option<Answer> {
-    // If `aspen-node recover` has replaced this node's cluster, answer as if this node had no cluster. A machine without data
-    // then finds only the recovered cluster.
+    // If `aspen-node recover` has replaced this node's cluster, answer as if this node had no cluster. A
+    // machine without data then finds only the recovered cluster.
     if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;
     }

@@ -1,8 +1,8 @@
 //! Calls between nodes that know only each other's host names and a shared secret (ADR 0052).
 //!
-//! The caller first finds out the public key of the node at an address (`key_scan`). It then connects to the node with that key,
-//! and sends one request. Each side proves that it knows the secret by sending an HMAC, computed over bytes that are unique to
-//! the TLS connection (`secret`).
+//! The caller first finds out the public key of the node at an address (`key_scan`). It then connects to the
+//! node with that key, and sends one request. Each side proves that it knows the secret by sending an HMAC,
+//! computed over bytes that are unique to the TLS connection (`secret`).
 //!
 //! # Invariants
 //!
@@ -22,7 +22,8 @@ use crate::network::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::ticket::join::JoinSecret;
 pub(crate) use crate::wire::protocols::NAME_REQUEST_MAX_BYTES;
 
-/// The most host names in the setting `initial_cluster`. Raft gains nothing from more voters, and each name has to be polled.
+/// The most host names in the setting `initial_cluster`. Raft gains nothing from more voters, and each name
+/// has to be polled.
 pub const INITIAL_CLUSTER_MAX_COUNT: usize = 15;
 
 /// Size limit of an answer. The largest answer lists all host names, each with its node's key.
@@ -48,15 +49,16 @@ pub(crate) struct Proved<T> {
 pub enum Request {
     /// Asks for the callee's [`Affiliation`]: whether it belongs to a cluster.
     Affiliation {
-        /// The host name that the caller dialed, which tells a callee behind NAT its own name. It is set only if the callee is
-        /// the only node at that name.
+        /// The host name that the caller dialed, which tells a callee behind NAT its own name. It is set only
+        /// if the callee is the only node at that name.
         dialed: Option<String>,
     },
     /// Asks a member for a join ticket.
     Admit {
         /// The caller's host name.
         name: String,
-        /// The keys that members have on record for the caller's host name. The caller asks to replace these keys with its own.
+        /// The keys that members have on record for the caller's host name. The caller asks to replace these
+        /// keys with its own.
         replaces: Vec<PublicKey>,
     },
 }

@@ -1,8 +1,10 @@
-//! Both sides of the protocol by which a new node joins a cluster with a ticket. Any unauthenticated peer may call it.
+//! Both sides of the protocol by which a new node joins a cluster with a ticket. Any unauthenticated peer may
+//! call it.
 //!
 //! # Invariants
 //!
-//! - A caller sends one message of at most `JOIN_REQUEST_MAX_BYTES`, within `WIRE_REQUEST_READ_TIMEOUT_MS`, and gets one answer.
+//! - A caller sends one message of at most `JOIN_REQUEST_MAX_BYTES`, within `WIRE_REQUEST_READ_TIMEOUT_MS`,
+//!   and gets one answer.
 //! - At most `JOIN_RUNNING_MAX_COUNT` callers are served at a time. Further callers are rejected.
 //! - Nothing is written anywhere unless the caller presents a ticket that this cluster knows.
 
@@ -41,7 +43,8 @@ pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
 
 const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 
-/// The QUIC close code that asks the caller to try again later, for example because too many callers are being served.
+/// The QUIC close code that asks the caller to try again later, for example because too many callers are
+/// being served.
 pub(crate) const BUSY: u32 = 503;
 
 /// The requests that a joining node may send.
@@ -66,8 +69,8 @@ pub struct JoinRequest {
     pub wants_vote: bool,
     /// The newest cluster version that the node's binary supports.
     pub supports: ClusterVersion,
-    /// The node's addresses. They are `None` while the node asks for its ID. Once it has an ID and can be reached, it sends the
-    /// request again with its addresses, and is added as a member.
+    /// The node's addresses. They are `None` while the node asks for its ID. Once it has an ID and can be
+    /// reached, it sends the request again with its addresses, and is added as a member.
     pub info: Option<NodeInfo>,
 }
 
@@ -142,8 +145,9 @@ impl JoinServer {
                     false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
                     true => tracing::info!(%key, "node {node_id} was added as a learner"),
                 }
-                // Suppress the log line for a rejected connection from the new node. That node may connect before this node has
-                // learned that it is a member. The rejection is harmless, because the new node will try again.
+                // Suppress the log line for a rejected connection from the new node. That node may connect
+                // before this node has learned that it is a member. The rejection is harmless, because the
+                // new node will try again.
                 self.endpoint.rejection_log.expect_call_of(key);
             }
             Err(error) => {
@@ -173,8 +177,9 @@ impl JoinServer {
     }
 }
 
-/// Sends the join request to each of `members` in turn, until one accepts it, definitely refuses it, or turns out to run release
-/// 0.1.0. If this node has no ID yet, the request asks for one. Otherwise it asks to add this node as a member.
+/// Sends the join request to each of `members` in turn, until one accepts it, definitely refuses it, or turns
+/// out to run release 0.1.0. If this node has no ID yet, the request asks for one. Otherwise it asks to add
+/// this node as a member.
 ///
 /// # Errors
 ///

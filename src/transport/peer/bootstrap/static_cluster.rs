@@ -1,5 +1,5 @@
-//! Bootstraps a cluster from the initial members that the configuration names. This file has the calls between those members. It
-//! also decides whether a node that has no log yet may vote.
+//! Bootstraps a cluster from the initial members that the configuration names. This file has the calls
+//! between those members. It also decides whether a node that has no log yet may vote.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ pub struct StaticBootstrap {
 }
 
 impl StaticBootstrap {
-    /// Creates this node's side of the bootstrap protocol. `founders` lists the initial members. If it is `None`, this node only
-    /// tells callers that it takes no part in a bootstrap.
+    /// Creates this node's side of the bootstrap protocol. `founders` lists the initial members. If it is
+    /// `None`, this node only tells callers that it takes no part in a bootstrap.
     pub fn new(dialer: Dialer, founders: Option<Founders>) -> Self {
         Self { dialer, founders }
     }
 
-    /// Returns what this node reports to the other initial members during a bootstrap, such as its list of initial members and
-    /// whether it has a log.
+    /// Returns what this node reports to the other initial members during a bootstrap, such as its list of
+    /// initial members and whether it has a log.
     pub async fn bootstrap_view(&self, raft: &RaftHandle) -> BootstrapView {
         answers::bootstrap_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
     }
@@ -79,14 +79,14 @@ impl StaticBootstrap {
         call(Callee::Connected(&connection), limit, ask).await.map_err(|error| error.to_string())
     }
 
-    /// Closes all connections to the initial member `founder`. This forces a new connection, whose opening hello message tells
-    /// that member the ID of the new cluster.
+    /// Closes all connections to the initial member `founder`. This forces a new connection, whose opening
+    /// hello message tells that member the ID of the new cluster.
     pub fn close_connections_to(&self, founder: &Peer) {
         self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
     }
 
-    /// Decides whether to agree to `founding`, the bootstrap that the initial member with the lowest ID has proposed over
-    /// `connection`.
+    /// Decides whether to agree to `founding`, the bootstrap that the initial member with the lowest ID has
+    /// proposed over `connection`.
     pub(crate) async fn agree_to_bootstrap(
         &self,
         connection: &Connection,
@@ -99,9 +99,9 @@ impl StaticBootstrap {
         answers::agree(&own, endpoint.metadata.clone(), caller, founding).await
     }
 
-    /// Returns an error if this node must not vote: it has no log, and has not agreed to bootstrap this cluster. Raft would let
-    /// a node without a log vote for any candidate. That is unsafe if the node has lost its disk, including writes that it had
-    /// acknowledged.
+    /// Returns an error if this node must not vote: it has no log, and has not agreed to bootstrap this
+    /// cluster. Raft would let a node without a log vote for any candidate. That is unsafe if the node has
+    /// lost its disk, including writes that it had acknowledged.
     pub(crate) fn ensure_may_vote(&self, raft: &RaftHandle) -> Result<(), String> {
         let metadata = &self.dialer.endpoint.metadata;
         if observe::with_metrics(raft, observe::is_initialized)

@@ -1,5 +1,6 @@
-//! Accepts connections from other nodes while this node has no usable node ID. A caller is served only if it calls this node by
-//! host name and knows the cluster secret (see `by_name`). The rate limit on handshakes is the same as on a running node.
+//! Accepts connections from other nodes while this node has no usable node ID. A caller is served only if it
+//! calls this node by host name and knows the cluster secret (see `by_name`). The rate limit on handshakes is
+//! the same as on a running node.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -22,15 +23,15 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_NAME, accepted_alpns};
 use crate::wire::phrases::WAITS;
 
-/// Timeout for iroh to close the endpoint and release its socket. Closing can take a while, because QUIC keeps a failed
-/// handshake for about three seconds.
+/// Timeout for iroh to close the endpoint and release its socket. Closing can take a while, because QUIC
+/// keeps a failed handshake for about three seconds.
 const RELEASE_TIMEOUT_MS: u64 = 20_000;
 
 /// Pause between two checks whether the socket is released.
 const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
 
-/// Closes `endpoint`. If it was bound to a fixed port, waits up to `RELEASE_TIMEOUT_MS` until that port can be bound again. The
-/// caller must drop all other references to the endpoint.
+/// Closes `endpoint`. If it was bound to a fixed port, waits up to `RELEASE_TIMEOUT_MS` until that port can
+/// be bound again. The caller must drop all other references to the endpoint.
 pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let sockets = endpoint.iroh.bound_sockets();
@@ -45,14 +46,15 @@ pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
                 sleep(Duration::from_millis(RELEASE_CHECK_INTERVAL_MS)).await;
             }
         };
-        // A timeout is ignored here. If the port is still taken, the node's next attempt to bind it reports the error.
+        // A timeout is ignored here. If the port is still taken, the node's next attempt to bind it reports
+        // the error.
         timeout(Duration::from_millis(RELEASE_TIMEOUT_MS), released).await.ok();
     })
 }
 
-/// Serves the peer port while this node waits for a node ID. Calls by host name go to the `NameServer` in `names`, if there is
-/// one. All other connections are closed with the reason `WAITS`. Runs until this future is dropped, or until iroh closes the
-/// endpoint.
+/// Serves the peer port while this node waits for a node ID. Calls by host name go to the `NameServer` in
+/// `names`, if there is one. All other connections are closed with the reason `WAITS`. Runs until this future
+/// is dropped, or until iroh closes the endpoint.
 pub fn serve(
     endpoint: Arc<NodeEndpoint>,
     names: watch::Receiver<Option<Arc<NameServer>>>,
@@ -78,8 +80,8 @@ async fn accept(endpoint: &NodeEndpoint, names: &watch::Receiver<Option<Arc<Name
                     connection.close(VarInt::from_u32(BUSY), WAITS.as_bytes());
                     !allowed_keys.knows(&public_key(&connection.remote_id()))
                 }
-                // Charge a failed handshake to the rate limit only if the caller's address was validated, because it may
-                // otherwise be spoofed.
+                // Charge a failed handshake to the rate limit only if the caller's address was validated,
+                // because it may otherwise be spoofed.
                 _ => is_proven,
             };
         if is_unwanted {

@@ -1,8 +1,9 @@
-//! Makes a call to a peer with a timeout. All calls go through here, because irpc has no timeouts, and a lost peer just stops
-//! answering.
+//! Makes a call to a peer with a timeout. All calls go through here, because irpc has no timeouts, and a lost
+//! peer just stops answering.
 //!
 //! # Invariants
-//! A request counts as not sent only if no stream was opened for it. After any other failure, the peer may have run it.
+//! A request counts as not sent only if no stream was opened for it. After any other failure, the peer may
+//! have run it.
 
 use std::time::Duration;
 
@@ -34,8 +35,8 @@ pub(crate) enum CallError {
     TimedOut(Duration),
 }
 
-/// Connects to `callee` if needed, and runs `request`, all within `timeout`. If `request` returns a stream, the caller must put
-/// its own timeout on each later read or write.
+/// Connects to `callee` if needed, and runs `request`, all within `timeout`. If `request` returns a stream,
+/// the caller must put its own timeout on each later read or write.
 pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>>>(
     callee: Callee<'_>,
     timeout: Duration,
@@ -48,8 +49,8 @@ pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>
     tokio::time::timeout(timeout, called).await.unwrap_or(Err(CallError::TimedOut(timeout)))
 }
 
-/// Opens a stream and writes `request` to it, within `timeout`. Returns the raw QUIC send and receive streams, not wrapped in
-/// irpc's channels.
+/// Opens a stream and writes `request` to it, within `timeout`. Returns the raw QUIC send and receive
+/// streams, not wrapped in irpc's channels.
 pub(crate) async fn open_raw_stream(
     connection: &Connection,
     timeout: Duration,
@@ -63,8 +64,8 @@ pub(crate) async fn open_raw_stream(
 }
 
 impl<'a> Callee<'a> {
-    /// Returns the connection to the callee, after waiting for the dial if there is one. The future is boxed, so that its code
-    /// is compiled once and not inlined into every call.
+    /// Returns the connection to the callee, after waiting for the dial if there is one. The future is boxed,
+    /// so that its code is compiled once and not inlined into every call.
     fn connect(self) -> BoxFuture<'a, Result<IrohRemoteConnection, CallError>> {
         Box::pin(async move {
             let connection = match self {

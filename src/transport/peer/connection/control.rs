@@ -1,5 +1,5 @@
-//! Connections for the control plane, which manages nodes and the cluster. The transport authenticates these connections and
-//! hands them to the control plane, but does not read from them.
+//! Connections for the control plane, which manages nodes and the cluster. The transport authenticates these
+//! connections and hands them to the control plane, but does not read from them.
 //!
 //! # Invariants
 //!
@@ -23,8 +23,8 @@ use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
 pub enum ControlProtocol {
     /// A session of `ractor_cluster`.
     Actors,
-    /// The older protocol, in which calls go to a node's agent. It is used with a member that runs no control actor (the actor
-    /// that handles changes to the cluster).
+    /// The older protocol, in which calls go to a node's agent. It is used with a member that runs no control
+    /// actor (the actor that handles changes to the cluster).
     Legacy,
 }
 
@@ -71,8 +71,8 @@ impl ControlConnection {
         })
     }
 
-    /// Passes an accepted connection to the control plane. If the queue is full, the connection is closed, and
-    /// the member dials again.
+    /// Passes an accepted connection to the control plane. If the queue is full, the connection is closed,
+    /// and the member dials again.
     pub(crate) fn pass_on(
         book: &AddressBook,
         connection: Connection,

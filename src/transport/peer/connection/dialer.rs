@@ -1,15 +1,17 @@
-//! Dials other nodes on demand, and again after a connection is lost. There is one connection to each node for each purpose
-//! (`ConnectionClass`).
+//! Dials other nodes on demand, and again after a connection is lost. There is one connection to each node
+//! for each purpose (`ConnectionClass`).
 //!
 //! # Invariants
 //!
-//! - For each node and purpose, `Dialer::connection` runs only one dial at a time. That dial continues even if its caller stops
-//!   waiting.
-//! - A dial fails once the node has been unresponsive for the connect timeout, or at the latest after `SLOW_CONNECT_TIMEOUT`.
-//! - A slow dial never closes a working connection, because the extra handshakes would slow both nodes further.
+//! - For each node and purpose, `Dialer::connection` runs only one dial at a time. That dial continues even
+//!   if its caller stops waiting.
+//! - A dial fails once the node has been unresponsive for the connect timeout, or at the latest after
+//!   `SLOW_CONNECT_TIMEOUT`.
+//! - A slow dial never closes a working connection, because the extra handshakes would slow both nodes
+//!   further.
 //! - A connection carries requests only after its opening hello message was accepted.
-//! - A dial tries all addresses of a node at once. It starts again as soon as new addresses are known, unless it has already
-//!   made `DIAL_ATTEMPTS_MAX_COUNT` attempts.
+//! - A dial tries all addresses of a node at once. It starts again as soon as new addresses are known, unless
+//!   it has already made `DIAL_ATTEMPTS_MAX_COUNT` attempts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,31 +41,33 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
 use crate::wire::phrases::{REMOVED, UNKNOWN_KEY_REASON};
 
-/// If a dial gets no answer for this long, this node asks the other members for the dialed node's address. For comparison, a
-/// dial within one network takes a few milliseconds, and a lost packet is resent after a third of a second.
+/// If a dial gets no answer for this long, this node asks the other members for the dialed node's address.
+/// For comparison, a dial within one network takes a few milliseconds, and a lost packet is resent after a
+/// third of a second.
 const DIAL_SLOW_MS: u64 = 500;
 
-/// A dial starts a new connection attempt when it learns new addresses, unless it has already made this many attempts. Without
-/// this limit, it might keep restarting.
+/// A dial starts a new connection attempt when it learns new addresses, unless it has already made this many
+/// attempts. Without this limit, it might keep restarting.
 const DIAL_ATTEMPTS_MAX_COUNT: usize = 4;
 
-/// The overall timeout for connecting to a node that responds, but slowly. A machine that is short of CPU time needs seconds to
-/// set up a connection.
+/// The overall timeout for connecting to a node that responds, but slowly. A machine that is short of CPU
+/// time needs seconds to set up a connection.
 pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
 const _: () = assert!((WIRE_CONNECT_TIMEOUT_MS as u128) < SLOW_CONNECT_TIMEOUT.as_millis());
 
-/// Pause between closing the old connections to a node and dialing that node again. It gives both sides time to see the
-/// connections close.
+/// Pause between closing the old connections to a node and dialing that node again. It gives both sides time
+/// to see the connections close.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The error message with which this node refuses connections to and from the members of its cluster, once `aspen-node recover`
-/// has replaced that cluster with a new one.
+/// The error message with which this node refuses connections to and from the members of its cluster, once
+/// `aspen-node recover` has replaced that cluster with a new one.
 pub(crate) const STOPPED: &str =
     "the node has stopped serving, because `aspen-node recover` replaced its cluster";
 
-/// Opens this node's connections to other nodes, and keeps them for reuse. Clones of a `Dialer` share the same connections.
+/// Opens this node's connections to other nodes, and keeps them for reuse. Clones of a `Dialer` share the
+/// same connections.
 #[derive(Clone)]
 pub struct Dialer {
     /// This node's network endpoint, from which all connections are dialed.
@@ -73,7 +77,8 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// Creates the dialer. It needs `storage` because the hello message that opens each connection includes this node's log position.
+    /// Creates the dialer. It needs `storage` because the hello message that opens each connection includes
+    /// this node's log position.
     pub fn new(endpoint: Arc<NodeEndpoint>, storage: OpenedStorage) -> Self {
         endpoint.access.follow(storage.reader.clone());
         let links = Arc::<Links>::default();
@@ -95,8 +100,8 @@ impl Dialer {
         &self.endpoint.book
     }
 
-    /// Returns the rollback guard. It keeps this node out of the cluster if the node's log was rolled back or has diverged from
-    /// the cluster's.
+    /// Returns the rollback guard. It keeps this node out of the cluster if the node's log was rolled back or
+    /// has diverged from the cluster's.
     ///
     /// # Panics
     ///
@@ -109,8 +114,8 @@ impl Dialer {
         self.hellos.caller(key, began)
     }
 
-    /// Waits until this node has applied the log up to `index`, from entries or from a snapshot. Then disconnects the members
-    /// that were removed.
+    /// Waits until this node has applied the log up to `index`, from entries or from a snapshot. Then
+    /// disconnects the members that were removed.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -141,13 +146,14 @@ impl Dialer {
         self.dial_into(slot, target, class).await
     }
 
-    /// Returns a `Callee` that reaches `target` over the connection of class `Control`, and dials that connection if it is not open.
+    /// Returns a `Callee` that reaches `target` over the connection of class `Control`, and dials that
+    /// connection if it is not open.
     pub(crate) fn callee(&self, target: NodeId) -> Callee<'_> {
         Callee::Dialing(Box::pin(self.connection(target, ConnectionClass::Control)))
     }
 
-    /// Announces this node's current addresses to `peer`, by sending a hello on a new connection. Does nothing if the peer has
-    /// already received them.
+    /// Announces this node's current addresses to `peer`, by sending a hello on a new connection. Does
+    /// nothing if the peer has already received them.
     pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
         let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;
         if self.links.is_announced(peer.info.public_key, &self.endpoint.own_peer().info) {
@@ -168,7 +174,8 @@ impl Dialer {
         let dialed = tokio::spawn(async move {
             let dialed = dialer.dial_with_timeout(target, class).await;
             Traffic::Dial.count(dialed.is_ok());
-            // If this node is stopping, a failed dial says nothing about the other node, so it is not recorded.
+            // If this node is stopping, a failed dial says nothing about the other node, so it is not
+            // recorded.
             let is_closing = dialer.endpoint.iroh.closed().now_or_never().is_some();
             if class.is_vital() && !is_closing {
                 if dialed.is_err() && dialer.book().members().contains(&target) {
@@ -187,8 +194,8 @@ impl Dialer {
         dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
     }
 
-    /// Whether the dial's `error` is expected, because `target` or this node was removed from the cluster. A rejection counts as
-    /// a sign of this node's removal only if more than one member has rejected this node.
+    /// Whether the dial's `error` is expected, because `target` or this node was removed from the cluster. A
+    /// rejection counts as a sign of this node's removal only if more than one member has rejected this node.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
             || matches!(error, LinkError::Renumbered | LinkError::Excluded(..))
@@ -205,8 +212,8 @@ impl Dialer {
         let dialed = async {
             match self.dial(target, class).await {
                 Err(LinkError::Restarted) => {
-                    // The peer has already closed the earlier connections, but sent the close notification to this node's old
-                    // address, where it was lost. So close them on this side too.
+                    // The peer has already closed the earlier connections, but sent the close notification to
+                    // this node's old address, where it was lost. So close them on this side too.
                     close(&before, DIAL_AGAIN, b"this node has changed its address");
                     // Pause before dialing again, so that both sides have seen the old connections close.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -222,7 +229,8 @@ impl Dialer {
                 || key.is_some_and(|key| may_be_stale(&self.links, key))
                 || self.links.failures.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
             if may_have_moved {
-                // Close the existing connections, because iroh tries other addresses of a node only when no connection to it is left.
+                // Close the existing connections, because iroh tries other addresses of a node only when no
+                // connection to it is left.
                 close(&before, DIAL_AGAIN, b"no answer to a new connection");
             }
             self.endpoint.book.have_members_asked();
@@ -234,8 +242,9 @@ impl Dialer {
         self.endpoint.book.lookup(target).map(|peer| peer.info.public_key)
     }
 
-    /// Runs `step`, one stage of a dial, as long as the dialed node responds. `connections` returns open connections to that
-    /// node. Fails with `ConnectTimeout` if none of them receives anything for the connect timeout.
+    /// Runs `step`, one stage of a dial, as long as the dialed node responds. `connections` returns open
+    /// connections to that node. Fails with `ConnectTimeout` if none of them receives anything for the
+    /// connect timeout.
     async fn while_responsive<T>(
         &self,
         connections: impl Fn() -> Vec<Connection>,
@@ -257,8 +266,8 @@ impl Dialer {
         if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
             return Err(LinkError::Excluded(reason, guard.stage()));
         }
-        // Watch the node's other connections to see whether it responds. The new connection cannot show that, because it has no
-        // packet statistics during its handshake.
+        // Watch the node's other connections to see whether it responds. The new connection cannot show that,
+        // because it has no packet statistics during its handshake.
         let others = || {
             let key = self.key_of(target).filter(|key| !may_be_stale(&self.links, *key));
             key.map(|key| self.links.connections_of(key)).unwrap_or_default()
@@ -272,8 +281,8 @@ impl Dialer {
         Ok(connection)
     }
 
-    /// Sends the hello on a new connection, and checks the answer. Returns the addresses of this node that the hello
-    /// contained.
+    /// Sends the hello on a new connection, and checks the answer. Returns the addresses of this node that
+    /// the hello contained.
     pub(crate) async fn exchange_hellos(
         &self,
         connection: &Connection,
@@ -289,8 +298,9 @@ impl Dialer {
             Ok(answer) => answer,
             Err(CallError::TimedOut(limit)) => return Err(LinkError::ConnectTimeout(limit)),
             Err(error) => {
-                // Look at why the connection closed, because that may be a refusal. If the dialed node does not know this node's
-                // key, the handshake still succeeds on this side, and that node then closes the connection.
+                // Look at why the connection closed, because that may be a refusal. If the dialed node does
+                // not know this node's key, the handshake still succeeds on this side, and that node then
+                // closes the connection.
                 let closed = connection.close_reason();
                 self.links.note_end(target, closed.clone());
                 let reason = closed.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
@@ -322,17 +332,17 @@ impl Dialer {
         Ok(own)
     }
 
-    /// Handles a refused hello exchange with `target`, whichever side refused. Records what the refusal reveals, and returns the
-    /// error with which the dial fails.
+    /// Handles a refused hello exchange with `target`, whichever side refused. Records what the refusal
+    /// reveals, and returns the error with which the dial fails.
     async fn take_refusal(&self, key: PublicKey, target: NodeId, refusal: &Refusal) -> LinkError {
         let guard = self.guard();
         let own = self.node_id();
         let reason = refusal.to_string();
         let cause = RefusalCause::of(refusal);
         match *refusal {
-            // The peer claims that this node used to have a different data directory. This refusal does not name the peer's
-            // cluster, so it proves nothing against a node that has a log. Mark the peer as unfit to take part in the cluster,
-            // and not this node.
+            // The peer claims that this node used to have a different data directory. This refusal does not
+            // name the peer's cluster, so it proves nothing against a node that has a log. Mark the peer as
+            // unfit to take part in the cluster, and not this node.
             Refusal::OtherIncarnation { node_id }
                 if node_id == own && self.hellos.storage.log.last().is_some() =>
             {
@@ -351,9 +361,9 @@ impl Dialer {
                 self.refused(target, reason, cause)
             }
             Refusal::NotYou { .. } => {
-                // The peer knows this node's key under another node ID, perhaps because it was down while this machine got a new
-                // ID. Recording the rejection makes this node send its vouchers: signed statements of other members that prove
-                // the new ID.
+                // The peer knows this node's key under another node ID, perhaps because it was down while
+                // this machine got a new ID. Recording the rejection makes this node send its vouchers:
+                // signed statements of other members that prove the new ID.
                 self.links.note_rejected_by(target);
                 self.refused(target, reason, cause)
             }
@@ -361,9 +371,9 @@ impl Dialer {
         }
     }
 
-    /// Fails if the peer runs release 0.1.0, so that no hello message is sent to it. That release would misread the hello. It
-    /// would then record a wrong incarnation (data directory ID) for this node, or advise its operator to remove this node and
-    /// empty its directory.
+    /// Fails if the peer runs release 0.1.0, so that no hello message is sent to it. That release would
+    /// misread the hello. It would then record a wrong incarnation (data directory ID) for this node, or
+    /// advise its operator to remove this node and empty its directory.
     async fn ensure_compatible(&self, connection: &Connection, target: NodeId) -> Result<(), LinkError> {
         let key = public_key(&connection.remote_id());
         if !messages::uses_alias(connection) || lock(&self.links.compatible).contains(&key) {
@@ -380,9 +390,10 @@ impl Dialer {
         Ok(())
     }
 
-    /// Returns the `LinkError` for a dial that `target` refused. `is_estranged` means that `target` does not know this node, or
-    /// is in another cluster. If that is so and `target` is a member, the error is `Rejected`, because the member may have
-    /// restarted without its data. In all other cases it is `Refused`.
+    /// Returns the `LinkError` for a dial that `target` refused. `is_estranged` means that `target` does not
+    /// know this node, or is in another cluster. If that is so and `target` is a member, the error is
+    /// `Rejected`, because the member may have restarted without its data. In all other cases it is
+    /// `Refused`.
     fn refused(&self, target: NodeId, reason: String, cause: RefusalCause) -> LinkError {
         let is_estranged = matches!(cause, RefusalCause::UnknownKey | RefusalCause::OtherCluster);
         let is_member = self.endpoint.book.members().contains(&target);
@@ -392,7 +403,8 @@ impl Dialer {
         LinkError::Refused(reason, cause)
     }
 
-    /// Connects to a node at all of its known addresses, and starts again if new addresses are learned meanwhile.
+    /// Connects to a node at all of its known addresses, and starts again if new addresses are learned
+    /// meanwhile.
     async fn connect(&self, target: NodeId, class: ConnectionClass) -> Result<Connection, LinkError> {
         let mut attempts = 0;
         let mut path_given_up = false;
@@ -406,7 +418,8 @@ impl Dialer {
             {
                 return Err(LinkError::Renumbered);
             }
-            // Give iroh all known addresses, because it queries its own address lookup only for nodes that it does not know at all.
+            // Give iroh all known addresses, because it queries its own address lookup only for nodes that it
+            // does not know at all.
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             attempts += 1;
             let connections = || self.links.connections_of(key);
@@ -416,7 +429,8 @@ impl Dialer {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if attempts < DIAL_ATTEMPTS_MAX_COUNT => {}
-                // Wait one and a half keep-alive intervals, so that a working path has time to deliver a keep-alive.
+                // Wait one and a half keep-alive intervals, so that a working path has time to deliver a
+                // keep-alive.
                 () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
                     self.links.close_all_of(key, b"the selected path is unresponsive");
@@ -428,8 +442,8 @@ impl Dialer {
     }
 
     fn options_for(&self, target: NodeId) -> ConnectOptions {
-        // Use the endpoint's default QUIC settings for a peer of release 0.1.3 or older. Such a peer relies on the idle timeout
-        // that this node requests: it has no other way to notice that this node has died.
+        // Use the endpoint's default QUIC settings for a peer of release 0.1.3 or older. Such a peer relies
+        // on the idle timeout that this node requests: it has no other way to notice that this node has died.
         if self.version_supported_by(target).is_some_and(|version| version < ClusterVersion::FIFTH) {
             return ConnectOptions::new();
         }
@@ -437,8 +451,8 @@ impl Dialer {
             .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
 
-    /// Waits until the address book has an address for the node `tried` that is not in `tried.info`. If there is none after
-    /// `DIAL_SLOW_MS`, makes the gossip task ask the members for the node's addresses.
+    /// Waits until the address book has an address for the node `tried` that is not in `tried.info`. If there
+    /// is none after `DIAL_SLOW_MS`, makes the gossip task ask the members for the node's addresses.
     async fn found_elsewhere(&self, tried: &Peer) {
         let mut changes = self.endpoint.book.changes();
         let is_elsewhere = || {
@@ -460,11 +474,11 @@ impl Dialer {
         }
     }
 
-    /// Registers a connection whose hello was accepted. Closes it and returns false if it may not stay open, for
-    /// example because its node was removed meanwhile.
+    /// Registers a connection whose hello was accepted. Closes it and returns false if it may not stay open,
+    /// for example because its node was removed meanwhile.
     ///
-    /// The connection is registered before the address book is checked, and [`Self::cut_off`] runs after the address
-    /// book has changed. So if a removal races with this call, one of the two closes the connection.
+    /// The connection is registered before the address book is checked, and [`Self::cut_off`] runs after the
+    /// address book has changed. So if a removal races with this call, one of the two closes the connection.
     pub(crate) fn keep(&self, connection: &Connection) -> bool {
         self.links.note(connection);
         if self.guard().is_replaced() {
@@ -490,7 +504,8 @@ impl Dialer {
         is_admitted
     }
 
-    /// Closes all connections to the nodes with these public keys, and tells them that they were removed from the cluster.
+    /// Closes all connections to the nodes with these public keys, and tells them that they were removed from
+    /// the cluster.
     pub fn cut_off(&self, keys: &[PublicKey]) {
         for key in keys {
             self.links.disconnect_removed(*key);

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! During a series of failed dials to a node, each kind of failure is logged only once. A successful dial ends the series. A
-//! refusal is logged again if its reason changes.
+//! During a series of failed dials to a node, each kind of failure is logged only once. A successful dial
+//! ends the series. A refusal is logged again if its reason changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -17,19 +17,20 @@ use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportEr
 use crate::wire::messages::Refusal;
 use crate::wire::phrases::{names_conflict, says_waiting};
 
-/// How long a peer must keep rejecting this node as unknown before that is logged. Brief rejections are normal: a member that
-/// was down needs up to a second to learn which nodes have joined meanwhile.
+/// How long a peer must keep rejecting this node as unknown before that is logged. Brief rejections are
+/// normal: a member that was down needs up to a second to learn which nodes have joined meanwhile.
 const REJECTION_LOGGED_AFTER_MS: u64 = 5_000;
 
-/// How long a dial's `LinkError::Unfit` stays valid as evidence that a node must not take part in the cluster. As long as the
-/// dialed node is still a peer, it is dialed again within this time, which renews the evidence.
+/// How long a dial's `LinkError::Unfit` stays valid as evidence that a node must not take part in the
+/// cluster. As long as the dialed node is still a peer, it is dialed again within this time, which renews the
+/// evidence.
 const UNFIT_FOR: Duration = Duration::from_secs(10);
 
 /// The TLS alert that occurs if the node that answers does not have the key that was dialed.
 const UNKNOWN_CA: u8 = 48;
 
-/// The TLS alert of a node that accepts none of the offered protocols. An older build sends it while it waits for a new
-/// node ID.
+/// The TLS alert of a node that accepts none of the offered protocols. An older build sends it while it waits
+/// for a new node ID.
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// A failed attempt to reach a node, as other crates see it.
@@ -97,12 +98,12 @@ pub(crate) enum LinkError {
         lost_directory_advice(.target)
     )]
     Rejected { target: NodeId, reason: String },
-    /// The node `node_id` must not take part in the cluster: its data directory was lost or rolled back, or its binary is too
-    /// old. It may be this node or the dialed one.
+    /// The node `node_id` must not take part in the cluster: its data directory was lost or rolled back, or
+    /// its binary is too old. It may be this node or the dialed one.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String, cause: RefusalCause },
-    /// This node did not dial, because it is excluded from its cluster. The rollback guard excludes a node whose log was rolled
-    /// back or has diverged. The node's findings for `aspen doctor` give the reason.
+    /// This node did not dial, because it is excluded from its cluster. The rollback guard excludes a node
+    /// whose log was rolled back or has diverged. The node's findings for `aspen doctor` give the reason.
     #[error("this node takes no part: {0}")]
     Excluded(String, Stage),
     /// The peer runs a release whose messages this build does not support.
@@ -120,7 +121,8 @@ fn lost_directory_advice(node_id: &NodeId) -> String {
     )
 }
 
-/// The categories of dial failure. Each category gets its own log line during a series of failed dials to a node.
+/// The categories of dial failure. Each category gets its own log line during a series of failed dials to a
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum FailureKind {
     NotFound,
@@ -189,7 +191,8 @@ impl LinkError {
         }
     }
 
-    /// Whether the dial failed because the node could not be reached. This is false if the node answered and refused the connection.
+    /// Whether the dial failed because the node could not be reached. This is false if the node answered and
+    /// refused the connection.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::Waiting(_) | Self::ConnectTimeout(_) | Self::OtherKey(_))
     }
@@ -199,7 +202,8 @@ impl LinkError {
         matches!(self, Self::Refused(..) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
 
-    /// Whether the dialed node refused because it does not know this node. That is normal for a moment after a join.
+    /// Whether the dialed node refused because it does not know this node. That is normal for a moment after
+    /// a join.
     fn is_unrecognized(&self) -> bool {
         matches!(self, Self::Refused(_, RefusalCause::UnknownKey) | Self::Rejected { .. })
     }
@@ -235,9 +239,9 @@ struct Failure {
 pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
 
 impl Failures {
-    /// Records the result of a dial to `target`. `failure` is `None` on success, which clears the node's entry. Logs a warning
-    /// for each new kind of failure. If `target` rejects this node as unknown, the warning is delayed by
-    /// `REJECTION_LOGGED_AFTER_MS`.
+    /// Records the result of a dial to `target`. `failure` is `None` on success, which clears the node's
+    /// entry. Logs a warning for each new kind of failure. If `target` rejects this node as unknown, the
+    /// warning is delayed by `REJECTION_LOGGED_AFTER_MS`.
     pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
         let mut failures = self.lock();
         let before = failures.remove(&target);
@@ -256,7 +260,8 @@ impl Failures {
             }
             logged = before.logged;
             if kind == FailureKind::Refused && before.last != *error {
-                // Allow this refusal to be logged again, because it has a new reason or follows a failure of another kind.
+                // Allow this refusal to be logged again, because it has a new reason or follows a failure of
+                // another kind.
                 logged.remove(&kind);
             }
         }
@@ -288,9 +293,9 @@ impl Failures {
         failure.last = error.clone();
     }
 
-    /// Clears the recorded refusal of a dial to `peer`, because a connection with that peer has now been accepted. One refusal
-    /// is kept: a `LinkError::Unfit` in which the peer declared this node unfit. The peer's judgement stands whichever side
-    /// dials.
+    /// Clears the recorded refusal of a dial to `peer`, because a connection with that peer has now been
+    /// accepted. One refusal is kept: a `LinkError::Unfit` in which the peer declared this node unfit. The
+    /// peer's judgement stands whichever side dials.
     pub(crate) fn note_met(&self, peer: NodeId) {
         let mut failures = self.lock();
         let is_over = |failure: &Failure| match &failure.last {
@@ -302,8 +307,8 @@ impl Failures {
         }
     }
 
-    /// Returns the reason why the node `node_id` must not take part in the cluster, if a recent dial has revealed one. The
-    /// reason is that the node has lost data, or that its binary is too old.
+    /// Returns the reason why the node `node_id` must not take part in the cluster, if a recent dial has
+    /// revealed one. The reason is that the node has lost data, or that its binary is too old.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.lock().values().find_map(|failure| match &failure.last {
             LinkError::Unfit { node_id: unfit, reason, .. }
@@ -319,7 +324,8 @@ impl Failures {
         self.lock().get(&target).map(|failure| failure.last.to_string())
     }
 
-    /// Returns how long a node has been unreachable. Returns `None` if the last dial reached it, even if it refused.
+    /// Returns how long a node has been unreachable. Returns `None` if the last dial reached it, even if it
+    /// refused.
     pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
         let failures = self.lock();
         failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())

@@ -1,5 +1,5 @@
-//! The hello exchange that opens each connection between nodes. Both sides state their node ID and cluster, and either side may
-//! refuse the connection.
+//! The hello exchange that opens each connection between nodes. Both sides state their node ID and cluster,
+//! and either side may refuse the connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,18 +25,19 @@ use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 use crate::wire::phrases::{COPY, DIFFERS, DIVERGED};
 
-/// How long a node waits for answers when it asks the other nodes about their logs and about runs of `aspen-node recover`. The
-/// time allows for a lost packet or a handshake with a relay. A starting node waits for these answers before it votes, so a
-/// member that is down delays the first election by this much.
+/// How long a node waits for answers when it asks the other nodes about their logs and about runs of
+/// `aspen-node recover`. The time allows for a lost packet or a handshake with a relay. A starting node waits
+/// for these answers before it votes, so a member that is down delays the first election by this much.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Builds the hello messages by which this node introduces itself on a new connection, and checks the hellos of other nodes.
+/// Builds the hello messages by which this node introduces itself on a new connection, and checks the hellos
+/// of other nodes.
 pub(crate) struct Hellos {
     endpoint: Arc<NodeEndpoint>,
     links: Arc<Links>,
     pub(crate) storage: OpenedStorage,
-    /// The rollback guard, which decides which peers this node accepts. It is set only after Raft has started: the guard needs
-    /// Raft, and Raft needs this struct in order to dial.
+    /// The rollback guard, which decides which peers this node accepts. It is set only after Raft has
+    /// started: the guard needs Raft, and Raft needs this struct in order to dial.
     pub(super) guard: SetOnce<Arc<Guard>>,
 }
 
@@ -61,9 +62,9 @@ impl Hellos {
         assert!(self.guard.set(guard).is_ok(), "Raft starts once");
     }
 
-    /// Describes the node with this key for the rollback guard, which checks that node's messages. The result has the node's ID
-    /// if its key is admitted, and says whether it is connected. `began` must be a time before the node created the message to
-    /// be checked.
+    /// Describes the node with this key for the rollback guard, which checks that node's messages. The result
+    /// has the node's ID if its key is admitted, and says whether it is connected. `began` must be a time
+    /// before the node created the message to be checked.
     pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
         let admitted = self.endpoint.book.admitted(&key);
         let is_connected = !self.links.connections_of(key).is_empty();
@@ -85,8 +86,8 @@ impl Hellos {
         Ok(hello.with_remote_channels(recv, send))
     }
 
-    /// Checks the hello of a node that has connected, and returns this node's answer or a refusal. `began` is the time at which
-    /// the connection began.
+    /// Checks the hello of a node that has connected, and returns this node's answer or a refusal. `began` is
+    /// the time at which the connection began.
     pub(crate) async fn receive_hello(
         &self,
         connection: &Connection,
@@ -122,8 +123,8 @@ impl Hellos {
         Ok(Welcome { node_id, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony })
     }
 
-    /// Converts `reason`, the rollback guard's reason for refusing the node `other`, into the `Refusal` to send to that node.
-    /// Only variants that the node's release can decode are used.
+    /// Converts `reason`, the rollback guard's reason for refusing the node `other`, into the `Refusal` to
+    /// send to that node. Only variants that the node's release can decode are used.
     fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
         let own = self.endpoint.node_id();
         let node_id = other.node_id;
@@ -136,8 +137,8 @@ impl Hellos {
             Reason::OtherCluster { own, theirs } => Refusal::OtherCluster { own, theirs },
             Reason::OtherId(None) => Refusal::Unknown,
             Reason::OtherId(Some(known)) => {
-                // Ask the members for the current member list. The other node may have rejoined under a new ID, in a log entry
-                // that this node lacks.
+                // Ask the members for the current member list. The other node may have rejoined under a new
+                // ID, in a log entry that this node lacks.
                 self.endpoint.book.have_members_asked();
                 Refusal::NotYou { known, claimed: node_id }
             }
@@ -147,8 +148,8 @@ impl Hellos {
                 supports,
             },
             Reason::OtherIncarnation => Refusal::OtherIncarnation { node_id },
-            // Send `Refusal::RolledBack` to a node of an earlier release, because only that refusal makes such a node apply for
-            // a new ID.
+            // Send `Refusal::RolledBack` to a node of an earlier release, because only that refusal makes
+            // such a node apply for a new ID.
             Reason::RolledBack(node_id) if supports < ClusterVersion::FIFTH => {
                 Refusal::RolledBack { node_id }
             }
@@ -165,11 +166,12 @@ impl Hellos {
         }
     }
 
-    /// Closes all connections to the peer with this key if the peer has restarted. A restart shows as a new `boot` number, which
-    /// identifies the peer's process. Returns whether any connections were closed.
+    /// Closes all connections to the peer with this key if the peer has restarted. A restart shows as a new
+    /// `boot` number, which identifies the peer's process. Returns whether any connections were closed.
     ///
-    /// iroh sends to a peer over one selected path until the last connection to the peer is closed. Connections to the exited
-    /// process would keep its old address selected, and requests sent on them would be lost.
+    /// iroh sends to a peer over one selected path until the last connection to the peer is closed.
+    /// Connections to the exited process would keep its old address selected, and requests sent on them would
+    /// be lost.
     fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
         let left_open = self.links.is_new_boot(key, boot) && !self.links.connections_of(key).is_empty();
         if left_open {
@@ -178,8 +180,9 @@ impl Hellos {
         left_open
     }
 
-    /// Closes all connections to a peer if any of them leads to one of the addresses in `left`, which the peer no longer has.
-    /// Returns whether it closed them. All must be closed, because only then does iroh look for another path.
+    /// Closes all connections to a peer if any of them leads to one of the addresses in `left`, which the
+    /// peer no longer has. Returns whether it closed them. All must be closed, because only then does iroh
+    /// look for another path.
     fn close_where_it_left(&self, key: PublicKey, left: &[SocketAddr]) -> bool {
         if left.is_empty() {
             return false;
@@ -195,8 +198,8 @@ impl Hellos {
         is_in_the_way
     }
 
-    /// Checks `welcome`, the answer of `target` to this node's hello, and records the addresses in it. `began` is the time at
-    /// which this node began to send the hello.
+    /// Checks `welcome`, the answer of `target` to this node's hello, and records the addresses in it.
+    /// `began` is the time at which this node began to send the hello.
     pub(crate) async fn receive_welcome(
         &self,
         connection: &Connection,
@@ -209,8 +212,9 @@ impl Hellos {
         if node_id != target {
             return Err(Refusal::NotMe { own: node_id, asked: target });
         }
-        // Treat the dialed node as admitted, because this node also dials nodes that are about to be added and are not admitted
-        // yet. The dialed node's cluster ID is not adopted: a node adopts a cluster ID only from an incoming connection.
+        // Treat the dialed node as admitted, because this node also dials nodes that are about to be added
+        // and are not admitted yet. The dialed node's cluster ID is not adopted: a node adopts a cluster ID
+        // only from an incoming connection.
         let caller = Caller { admitted: Some(target), ..self.caller(key, began) };
         let other = Introduction { node_id, cluster_id, process, boots, testimony };
         match self.guard.wait().await.greet(caller, &other).await {
@@ -226,8 +230,8 @@ impl Hellos {
         Ok(())
     }
 
-    /// Refuses a caller whose cluster ID differs from this node's. If this node has no cluster ID yet, it adopts the caller's,
-    /// and stores it durably before returning.
+    /// Refuses a caller whose cluster ID differs from this node's. If this node has no cluster ID yet, it
+    /// adopts the caller's, and stores it durably before returning.
     async fn agree_on_cluster(&self, theirs: Option<ClusterId>) -> Result<(), Refusal> {
         match (self.endpoint.metadata.cluster_id(), theirs) {
             (_, None) => Ok(()),

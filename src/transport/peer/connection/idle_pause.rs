@@ -1,18 +1,20 @@
 //! A pause that gets longer when the node is busy. It is used between polls that each cost a handshake.
 //!
-//! A node without a leader polls the other members. On a slow machine, the handshakes could take all CPU time, so that no
-//! election succeeds and the polling never ends. This pause therefore counts only the time in which the node is idle.
+//! A node without a leader polls the other members. On a slow machine, the handshakes could take all CPU
+//! time, so that no election succeeds and the polling never ends. This pause therefore counts only the time
+//! in which the node is idle.
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
-/// The length of each of the short sleeps that make up a pause. A busy runtime ends each sleep late, which lengthens the pause.
+/// The length of each of the short sleeps that make up a pause. A busy runtime ends each sleep late, which
+/// lengthens the pause.
 const STEP: Duration = Duration::from_millis(20);
 
-/// The longest that a pause may last on a busy node. Even a node that is always busy must poll eventually, to find out whether
-/// it was removed or replaced.
+/// The longest that a pause may last on a busy node. Even a node that is always busy must poll eventually, to
+/// find out whether it was removed or replaced.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Sleeps for `pause` on an idle node, and up to `PAUSE_MAX` on a busy one.

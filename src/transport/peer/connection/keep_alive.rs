@@ -1,16 +1,17 @@
 //! Sends one keep-alive for each direct path to a peer, instead of one for each connection to that peer.
 //!
-//! Without a relay, all connections to a peer share one pair of addresses, so a packet on one connection shows that the path
-//! works for all. QUIC's own pings are therefore made rare (`endpoint/quic.rs`). This module's task pings instead, and closes
-//! dead connections after the usual timeouts.
+//! Without a relay, all connections to a peer share one pair of addresses, so a packet on one connection
+//! shows that the path works for all. QUIC's own pings are therefore made rare (`endpoint/quic.rs`). This
+//! module's task pings instead, and closes dead connections after the usual timeouts.
 //!
 //! # Invariants
 //!
 //! - A ping is an empty datagram, which only QUIC acknowledges. It never counts as contact for Raft.
-//! - A connection normally counts as working if any connection on its path receives packets. It must answer a ping itself in
-//!   three cases. Its path was unresponsive; its own packets go unanswered; or a connection to that peer has opened, closed or
-//!   changed its path.
-//! - A timeout is measured in periodic checks, not in clock time, so suspending this process closes no connection.
+//! - A connection normally counts as working if any connection on its path receives packets. It must answer a
+//!   ping itself in three cases. Its path was unresponsive; its own packets go unanswered; or a connection to
+//!   that peer has opened, closed or changed its path.
+//! - A timeout is measured in periodic checks, not in clock time, so suspending this process closes no
+//!   connection.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -24,19 +25,21 @@ use crate::network::endpoint::connections::ping;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::reach::Relay;
 
-/// The number of consecutive checks without a received packet after which a path counts as unresponsive. After the first such
-/// check, one of the path's connections is pinged.
+/// The number of consecutive checks without a received packet after which a path counts as unresponsive.
+/// After the first such check, one of the path's connections is pinged.
 const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
 
-/// The most packets that a working connection is expected to send without receiving any: one acknowledgement, and one packet in
-/// flight. If it sends more, it must answer a ping to show that it works.
+/// The most packets that a working connection is expected to send without receiving any: one acknowledgement,
+/// and one packet in flight. If it sends more, it must answer a ping to show that it works.
 const UNANSWERED_MAX_COUNT: u64 = 2;
 
-/// Runs the keep-alive task for the connections to nodes that cannot be reached through a relay. It pings those connections when
-/// they are quiet, and closes those that stay unresponsive. The future never completes.
+/// Runs the keep-alive task for the connections to nodes that cannot be reached through a relay. It pings
+/// those connections when they are quiet, and closes those that stay unresponsive. The future never
+/// completes.
 pub(crate) async fn run(dialer: Dialer) {
     let Dialer { endpoint, links, .. } = &dialer;
-    // This check interval is longer than Raft's default heartbeat interval. Two checks still fit within one keep-alive interval.
+    // This check interval is longer than Raft's default heartbeat interval. Two checks still fit within one
+    // keep-alive interval.
     let interval = endpoint.timeouts.keep_alive * 2 / 5;
     let own_key = endpoint.metadata.public_key();
     let mut peers: HashMap<PublicKey, Vec<Watched>> = HashMap::new();
@@ -48,8 +51,8 @@ pub(crate) async fn run(dialer: Dialer) {
             let samples: Vec<_> = connections.iter().map(Sample::of).collect();
             let all = check(before.get(&key).map_or(&[], Vec::as_slice), &samples);
             for (index, (connection, watched)) in connections.iter().zip(&all).enumerate() {
-                // Only the node with the smaller key pings the path, because one ping and its acknowledgement serve
-                // both sides.
+                // Only the node with the smaller key pings the path, because one ping and its acknowledgement
+                // serve both sides.
                 let pings_path = index == 0 && own_key < key;
                 let quiet = interval * watched.quiet_checks;
                 if quiet >= endpoint.timeouts.idle && quiet >= least_timeout(&connections) {
@@ -63,11 +66,12 @@ pub(crate) async fn run(dialer: Dialer) {
     }
 }
 
-/// Whether the keep-alive task pings and times out the connections to the peer with this key. That requires the peer to be a
-/// node and not a client. In addition, this node or the peer must have no relay.
+/// Whether the keep-alive task pings and times out the connections to the peer with this key. That requires
+/// the peer to be a node and not a client. In addition, this node or the peer must have no relay.
 ///
-/// With a relay, each path needs QUIC's own timeouts, because iroh keeps a dead path selected while any connection still has
-/// that path. Connections of clients also keep QUIC's timeouts, which give a client time to switch networks.
+/// With a relay, each path needs QUIC's own timeouts, because iroh keeps a dead path selected while any
+/// connection still has that path. Connections of clients also keep QUIC's timeouts, which give a client time
+/// to switch networks.
 fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
     let Some(node_id) = dialer.book().admitted(key) else { return false };
     matches!(dialer.endpoint.reach.relay, Relay::Disabled)
@@ -102,12 +106,13 @@ struct Watched {
     heard: Sample,
     /// The number of checks since the connection was last known to work.
     quiet_checks: u32,
-    /// Whether this connection counts as working only once it has received a packet itself. If false, a packet on another
-    /// connection over the same path is enough.
+    /// Whether this connection counts as working only once it has received a packet itself. If false, a
+    /// packet on another connection over the same path is enough.
     must_answer: bool,
 }
 
-/// Returns the new state of each open connection to one peer, given the states of the previous check and the current samples.
+/// Returns the new state of each open connection to one peer, given the states of the previous check and the
+/// current samples.
 fn check(before: &[Watched], samples: &[Sample]) -> Vec<Watched> {
     let id_and_path = |sample: &Sample| (sample.id, sample.path);
     let has_changed =

@@ -1,9 +1,9 @@
 //! Moves relayed connections to a direct path if iroh fails to do so. That happens in two cases:
 //!
-//! - When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one
-//!   connection, iroh tries again only when a new connection is added.
-//! - When a node's router gets a new address, iroh still selects the old address (`chosen_path.rs`). The connections that this
-//!   node has dialed then stay on the relay.
+//! - When iroh finds a direct path to a node, it opens that path on every connection to the node. If this
+//!   fails on one connection, iroh tries again only when a new connection is added.
+//! - When a node's router gets a new address, iroh still selects the old address (`chosen_path.rs`). The
+//!   connections that this node has dialed then stay on the relay.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,13 @@ use super::dialer::Dialer;
 use super::links::ConnectionClass;
 use super::worn_out::Draining;
 
-/// Pause between two checks for connections that are stuck on the relay. It is longer than iroh takes to open a direct path.
+/// Pause between two checks for connections that are stuck on the relay. It is longer than iroh takes to open
+/// a direct path.
 const CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// Periodically opens a short-lived connection to each node that has both direct and relayed connections. The new connection
-/// makes iroh retry the direct path on the relayed ones. Also replaces connections that are running out of QUIC path IDs. The
-/// future never completes.
+/// Periodically opens a short-lived connection to each node that has both direct and relayed connections. The
+/// new connection makes iroh retry the direct path on the relayed ones. Also replaces connections that are
+/// running out of QUIC path IDs. The future never completes.
 pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut draining = Draining::default();
@@ -35,8 +36,9 @@ pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
                     connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
                 if is_relayed && is_direct {
                     tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
-                    // If this dial gets no answer and the node may have changed its address, the dialer closes all connections
-                    // to the node. After any other failure, the next check dials again.
+                    // If this dial gets no answer and the node may have changed its address, the dialer
+                    // closes all connections to the node. After any other failure, the next check dials
+                    // again.
                     dialer.dial_with_timeout(node_id, ConnectionClass::Control).await.ok();
                 }
             }

@@ -1,4 +1,5 @@
-//! The table of this node's connections to its peers, and what those connections have revealed about each peer.
+//! The table of this node's connections to its peers, and what those connections have revealed about each
+//! peer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -16,16 +17,17 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
 use crate::wire::phrases::{REMOVED, UNKNOWN_KEY_REASON};
 
-/// Minimum pause between two dials of a peer that keeps refusing this node. The peer rate-limits unknown callers. More frequent
-/// dials would use up that limit, and this node could then not apply to the peer for a new node ID.
+/// Minimum pause between two dials of a peer that keeps refusing this node. The peer rate-limits unknown
+/// callers. More frequent dials would use up that limit, and this node could then not apply to the peer for a
+/// new node ID.
 const REFUSED_DIAL_PAUSE: Duration = Duration::from_secs(2);
 
-/// The purpose of a connection. Each class has its own connection, so that its traffic never waits behind that of
-/// another class.
+/// The purpose of a connection. Each class has its own connection, so that its traffic never waits behind
+/// that of another class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionClass {
-    /// Carries the leader's log entries and the notifications that they are flushed. Also carries the writes that a follower
-    /// forwards to the leader.
+    /// Carries the leader's log entries and the notifications that they are flushed. Also carries the writes
+    /// that a follower forwards to the leader.
     Data,
     /// Votes, heartbeats, lease renewals and read indexes.
     Control,
@@ -33,8 +35,8 @@ pub(crate) enum ConnectionClass {
     Snapshot,
     /// The control plane's `ractor_cluster` session between two nodes.
     Actor,
-    /// Carries management calls over the older protocol, in which they go to a node's agent. It is used with a member that runs
-    /// no control actor (the actor that handles changes to the cluster).
+    /// Carries management calls over the older protocol, in which they go to a node's agent. It is used with
+    /// a member that runs no control actor (the actor that handles changes to the cluster).
     Agent,
 }
 
@@ -48,8 +50,9 @@ impl ConnectionClass {
         }
     }
 
-    /// Whether the cluster cannot work without connections of this class. Only a failed dial of such a class marks the peer as
-    /// unreachable. Dials of the other classes may fail, for example, just because the peer runs an older release.
+    /// Whether the cluster cannot work without connections of this class. Only a failed dial of such a class
+    /// marks the peer as unreachable. Dials of the other classes may fail, for example, just because the peer
+    /// runs an older release.
     pub(super) fn is_vital(self) -> bool {
         !matches!(self, Self::Actor | Self::Agent)
     }
@@ -62,22 +65,23 @@ type Slot = Arc<AsyncMutex<Option<Connection>>>;
 pub(crate) struct Links {
     slots: Mutex<HashMap<(NodeId, ConnectionClass), Slot>>,
     pub(crate) failures: Failures,
-    /// The number of times that a still open connection was replaced with a new one. Long-lived streams watch this count to know
-    /// when to move to the new connection.
+    /// The number of times that a still open connection was replaced with a new one. Long-lived streams watch
+    /// this count to know when to move to the new connection.
     pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
-    /// The peers that have rejected this node as unknown. The value holds the time of the peer's first rejection, and the time
-    /// at which this node last dialed it.
+    /// The peers that have rejected this node as unknown. The value holds the time of the peer's first
+    /// rejection, and the time at which this node last dialed it.
     rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
-    /// The keys of nodes whose connections have timed out. A key is removed once there is a new connection with its node.
+    /// The keys of nodes whose connections have timed out. A key is removed once there is a new connection
+    /// with its node.
     pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
-    /// The boot number from each node's last hello message. A node picks this random number at each start, so a different number
-    /// shows that it has restarted.
+    /// The boot number from each node's last hello message. A node picks this random number at each start, so
+    /// a different number shows that it has restarted.
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// For each peer, the addresses of this node that were last sent to that peer.
     announced: Mutex<HashMap<PublicKey, NodeInfo>>,
-    /// The peers that a version probe has found to run release 0.1.1 and not 0.1.0. They are not probed again, because a node
-    /// cannot downgrade from 0.1.1 to 0.1.0.
+    /// The peers that a version probe has found to run release 0.1.1 and not 0.1.0. They are not probed
+    /// again, because a node cannot downgrade from 0.1.1 to 0.1.0.
     pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
 }
 
@@ -86,7 +90,8 @@ impl Links {
         lock(&self.slots).entry((target, class)).or_default().clone()
     }
 
-    /// Adds an incoming or outgoing connection to the table of open connections, once its hello exchange has succeeded.
+    /// Adds an incoming or outgoing connection to the table of open connections, once its hello exchange has
+    /// succeeded.
     pub(crate) fn note(&self, connection: &Connection) {
         let key = public_key(&connection.remote_id());
         lock(&self.timed_out).remove(&key);
@@ -96,8 +101,8 @@ impl Links {
         handles.push(connection.weak_handle());
     }
 
-    /// Records that `peer` rejects this node, if the `reason` for a connection's end says so. It does if the peer closed the
-    /// connection because this node was removed, or because it does not know this node's key.
+    /// Records that `peer` rejects this node, if the `reason` for a connection's end says so. It does if the
+    /// peer closed the connection because this node was removed, or because it does not know this node's key.
     pub(crate) fn note_end(&self, peer: NodeId, reason: Option<ConnectionError>) {
         let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
         let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
@@ -110,9 +115,9 @@ impl Links {
         lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
-    /// Throttles dials of a peer that refuses this node. If the last dial was less than `REFUSED_DIAL_PAUSE` ago, returns its
-    /// error in two cases: the error is `LinkError::Unfit`, or the peer has been rejecting this node for at least
-    /// `REFUSED_DIAL_PAUSE`. Otherwise lets a new dial begin.
+    /// Throttles dials of a peer that refuses this node. If the last dial was less than `REFUSED_DIAL_PAUSE`
+    /// ago, returns its error in two cases: the error is `LinkError::Unfit`, or the peer has been rejecting
+    /// this node for at least `REFUSED_DIAL_PAUSE`. Otherwise lets a new dial begin.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
@@ -145,8 +150,8 @@ impl Links {
         lock(&self.announced).get(&key) == Some(own)
     }
 
-    /// Returns the public keys of the peers that may have open connections. A peer whose connections have all closed may still
-    /// be included.
+    /// Returns the public keys of the peers that may have open connections. A peer whose connections have all
+    /// closed may still be included.
     pub(super) fn peers(&self) -> Vec<PublicKey> {
         lock(&self.open).keys().copied().collect()
     }
@@ -166,8 +171,8 @@ impl Links {
             .collect()
     }
 
-    /// Records `boot`, the number by which a peer's hello identifies its process. Returns true if a different number was
-    /// recorded before, which means that the peer has restarted.
+    /// Records `boot`, the number by which a peer's hello identifies its process. Returns true if a different
+    /// number was recorded before, which means that the peer has restarted.
     pub(crate) fn is_new_boot(&self, key: PublicKey, boot: u64) -> bool {
         lock(&self.boots).insert(key, boot).is_some_and(|before| before != boot)
     }
@@ -188,8 +193,8 @@ impl Links {
         self.drop_closed();
     }
 
-    /// Drops the closed connections from `slots`, to free their buffers. A slot that another task is using is skipped until the
-    /// next call.
+    /// Drops the closed connections from `slots`, to free their buffers. A slot that another task is using is
+    /// skipped until the next call.
     fn drop_closed(&self) {
         let is_open =
             |slot: &Option<Connection>| slot.as_ref().is_some_and(|used| used.close_reason().is_none());
@@ -217,13 +222,13 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Builds the description of `connection`. If `relay` is given, it is shown as the path of a relayed connection. The caller
-    /// passes it if this node sends through the relay multiplexer (`RelayMux`). iroh then sees only the multiplexer's relay on
-    /// loopback, and not the real relay.
+    /// Builds the description of `connection`. If `relay` is given, it is shown as the path of a relayed
+    /// connection. The caller passes it if this node sends through the relay multiplexer (`RelayMux`). iroh
+    /// then sees only the multiplexer's relay on loopback, and not the real relay.
     pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
         let paths = connection.paths();
-        // iroh selects one path for all connections to a node. A connection on which that path is not open yet uses
-        // another one.
+        // iroh selects one path for all connections to a node. A connection on which that path is not open
+        // yet uses another one.
         let used = paths.iter().find(|path| path.is_selected()).or_else(|| paths.iter().next());
         Self {
             alpn: String::from_utf8_lossy(connection.alpn()).into_owned(),

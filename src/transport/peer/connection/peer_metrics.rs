@@ -1,5 +1,5 @@
-//! Metrics of the traffic with each peer, under etcd's metric names. The values are sampled from QUIC's statistics, so they add
-//! no work per message.
+//! Metrics of the traffic with each peer, under etcd's metric names. The values are sampled from QUIC's
+//! statistics, so they add no work per message.
 //!
 //! # Invariants
 //!
@@ -20,15 +20,15 @@ use crate::wire::messages::ALPN_RAFT;
 /// Pause between two samples of a connection, well below the usual scrape intervals.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
-/// Returns the counter behind etcd's metric of send failures to `peer`. Aspen counts only failed dials in it, and not requests
-/// that are answered late. Counting those would raise false alarms, because etcd's alert reports a member as down after just one
-/// failure a minute.
+/// Returns the counter behind etcd's metric of send failures to `peer`. Aspen counts only failed dials in it,
+/// and not requests that are answered late. Counting those would raise false alarms, because etcd's alert
+/// reports a member as down after just one failure a minute.
 pub(super) fn send_failures(peer: NodeId) -> Counter {
     counter!("etcd_network_peer_sent_failures_total", "To" => label(peer))
 }
 
-/// Spawns a task that periodically records the connection's bytes and round-trip time in the metrics for `peer`. The task ends
-/// when the connection closes.
+/// Spawns a task that periodically records the connection's bytes and round-trip time in the metrics for
+/// `peer`. The task ends when the connection closes.
 pub(super) fn sample(peer: NodeId, connection: &Connection) {
     let mut sent = ByteCount::default();
     let mut received = ByteCount::default();
@@ -56,8 +56,8 @@ pub(super) fn sample(peer: NodeId, connection: &Connection) {
             }
             let Some(connection) = handle.upgrade() else { return };
             let received_bytes = count(connection.stats());
-            // Record a round trip only if data has arrived, because QUIC keeps its last estimate for an unresponsive
-            // peer.
+            // Record a round trip only if data has arrived, because QUIC keeps its last estimate for an
+            // unresponsive peer.
             if received_bytes > 0
                 && connection.alpn() == ALPN_RAFT
                 && let Some(rtt) = PeerConnection::of(&connection, None).rtt
@@ -76,7 +76,8 @@ fn label(peer: NodeId) -> String {
     format!("{:x}", peer.0)
 }
 
-/// The bytes of one connection that were already added to the counter which all connections to the peer share.
+/// The bytes of one connection that were already added to the counter which all connections to the peer
+/// share.
 #[derive(Default)]
 struct ByteCount {
     counted_bytes: u64,

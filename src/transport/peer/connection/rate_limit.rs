@@ -1,25 +1,25 @@
 //! Rate-limits incoming QUIC handshakes.
 //!
-//! A handshake costs each side about a millisecond of CPU time, and iroh remembers the peer for a minute. Both costs arise
-//! before this node knows whether the caller's key is admitted. So each caller that turns out to be unauthenticated is charged
-//! to two budgets: one for its source address, and one shared by all sources. Once a budget is used up, further connections are
-//! refused at their first packet.
+//! A handshake costs each side about a millisecond of CPU time, and iroh remembers the peer for a minute.
+//! Both costs arise before this node knows whether the caller's key is admitted. So each caller that turns
+//! out to be unauthenticated is charged to two budgets: one for its source address, and one shared by all
+//! sources. Once a budget is used up, further connections are refused at their first packet.
 //!
-//! A caller that abandons its handshake counts as unauthenticated too, if its address was validated. The address of a known node
-//! is exempt from both budgets, even if an unauthenticated caller is behind the same address. A source from which a caller was
-//! admitted is exempt from the shared budget.
+//! A caller that abandons its handshake counts as unauthenticated too, if its address was validated. The
+//! address of a known node is exempt from both budgets, even if an unauthenticated caller is behind the same
+//! address. A source from which a caller was admitted is exempt from the shared budget.
 //!
 //! # Invariants
 //!
-//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are in progress, and at most `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` of them
-//!   with one source. Once half of either limit is reached, a caller must first validate its address. No state is kept for a
-//!   caller that does not.
-//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They are used if no
-//!   regular slot is available.
-//! - After an initial burst, a source's budget allows one unauthenticated handshake per `UNAUTHENTICATED_SOURCE_INTERVAL_MS`.
-//!   The shared budget allows one per `UNAUTHENTICATED_INTERVAL_MS`.
-//! - At most `REMEMBERED_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered. The same limit applies to the
-//!   sources of admitted callers.
+//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are in progress, and at most
+//!   `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` of them with one source. Once half of either limit is reached, a
+//!   caller must first validate its address. No state is kept for a caller that does not.
+//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They
+//!   are used if no regular slot is available.
+//! - After an initial burst, a source's budget allows one unauthenticated handshake per
+//!   `UNAUTHENTICATED_SOURCE_INTERVAL_MS`. The shared budget allows one per `UNAUTHENTICATED_INTERVAL_MS`.
+//! - At most `REMEMBERED_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered. The same limit
+//!   applies to the sources of admitted callers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
@@ -37,23 +37,25 @@ const WIRE_HANDSHAKES_MAX_COUNT: usize = 256;
 /// unless the caller abandons it.
 pub(crate) const WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT: usize = 64;
 
-/// The number of extra handshake slots that are reserved for known nodes, in case unauthenticated callers take all regular slots.
+/// The number of extra handshake slots that are reserved for known nodes, in case unauthenticated callers
+/// take all regular slots.
 const WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT: usize = 64;
 
-/// The burst limit for one source address: how many unauthenticated handshakes it may make before it is throttled. A
-/// misconfigured node or client, which tries every few seconds, never reaches this number.
+/// The burst limit for one source address: how many unauthenticated handshakes it may make before it is
+/// throttled. A misconfigured node or client, which tries every few seconds, never reaches this number.
 pub(crate) const UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: u64 = 50;
 
-/// A throttled source address may make one more handshake per this interval. Five rejected handshakes a second cost less than 1
-/// % of a core.
+/// A throttled source address may make one more handshake per this interval. Five rejected handshakes a
+/// second cost less than 1 % of a core.
 const UNAUTHENTICATED_SOURCE_INTERVAL_MS: u64 = 200;
 
-/// The burst limit for all source addresses together: how many unauthenticated handshakes they may make before they are
-/// throttled. A handshake takes about a millisecond of CPU time, so this many cost a fifth of a second.
+/// The burst limit for all source addresses together: how many unauthenticated handshakes they may make
+/// before they are throttled. A handshake takes about a millisecond of CPU time, so this many cost a fifth of
+/// a second.
 pub const UNAUTHENTICATED_CALLERS_MAX_COUNT: u64 = 200;
 
-/// Once the shared budget is used up, all source addresses together may make one more handshake per this interval. Twenty
-/// rejected handshakes a second cost a few percent of a core.
+/// Once the shared budget is used up, all source addresses together may make one more handshake per this
+/// interval. Twenty rejected handshakes a second cost a few percent of a core.
 const UNAUTHENTICATED_INTERVAL_MS: u64 = 50;
 
 /// The most sources of unauthenticated callers that are remembered. The same limit applies to the sources of
@@ -64,7 +66,8 @@ const _: () = assert!(WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT * 2 <= WIRE_HANDSHAKES
 const _: () = assert!(UNAUTHENTICATED_INTERVAL_MS < UNAUTHENTICATED_SOURCE_INTERVAL_MS);
 const _: () = assert!(UNAUTHENTICATED_OF_SOURCE_MAX_COUNT < UNAUTHENTICATED_CALLERS_MAX_COUNT);
 
-/// Returns the `Source` under which a connection is rate-limited. All relayed connections count as one source.
+/// Returns the `Source` under which a connection is rate-limited. All relayed connections count as one
+/// source.
 pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
     match addr {
         IncomingAddr::Ip(addr) => Source::at(*addr),
@@ -98,13 +101,14 @@ pub(crate) struct RateLimit {
 struct Budgets {
     all: Debt,
     sources: HashMap<Source, Debt>,
-    /// The sources from which a caller has been admitted. They are exempt from the shared budget that limits all sources together.
+    /// The sources from which a caller has been admitted. They are exempt from the shared budget that limits
+    /// all sources together.
     admitted: HashSet<Source>,
     log_throttle: LogThrottle,
 }
 
-/// How much of a rate limit's budget is used, stored as the time at which the budget will be full again. Each rejected caller
-/// moves that time later by one interval.
+/// How much of a rate limit's budget is used, stored as the time at which the budget will be full again. Each
+/// rejected caller moves that time later by one interval.
 #[derive(Clone, Copy, Debug)]
 struct Debt(Instant);
 
@@ -152,8 +156,8 @@ impl RateLimit {
             return Entry::Unproven;
         }
         let slot = self.handshakes.take(source).or_else(|| {
-            // Fall back to a slot that is reserved for known nodes. A spoofed address cannot take one: when the regular slots
-            // are full, the check above lets only validated addresses through.
+            // Fall back to a slot that is reserved for known nodes. A spoofed address cannot take one: when
+            // the regular slots are full, the check above lets only validated addresses through.
             if is_known() { self.of_known.take(source) } else { None }
         });
         slot.map_or(Entry::Full, Entry::Granted)
@@ -169,7 +173,8 @@ impl RateLimit {
         of_source || of_all && !budgets.admitted.contains(&source)
     }
 
-    /// Charges one unauthenticated handshake to two rate limit budgets: the one for `source`, and the one shared by all sources.
+    /// Charges one unauthenticated handshake to two rate limit budgets: the one for `source`, and the one
+    /// shared by all sources.
     pub(crate) fn note_unauthenticated(&self, source: Source, now: Instant) {
         let mut budgets = self.lock();
         budgets.all.add(now, UNAUTHENTICATED_INTERVAL_MS);
@@ -183,8 +188,8 @@ impl RateLimit {
         }
     }
 
-    /// Records that a caller from `source` was admitted, which exempts that source from the budget shared by all sources. Does
-    /// nothing once `REMEMBERED_SOURCES_MAX_COUNT` sources are exempt.
+    /// Records that a caller from `source` was admitted, which exempts that source from the budget shared by
+    /// all sources. Does nothing once `REMEMBERED_SOURCES_MAX_COUNT` sources are exempt.
     pub(crate) fn note_admitted(&self, source: Source) {
         let mut budgets = self.lock();
         if budgets.admitted.len() < REMEMBERED_SOURCES_MAX_COUNT {
@@ -192,7 +197,8 @@ impl RateLimit {
         }
     }
 
-    /// Counts a connection that the rate limit has refused. If a log line is due, returns the number of refusals since the last line.
+    /// Counts a connection that the rate limit has refused. If a log line is due, returns the number of
+    /// refusals since the last line.
     pub(crate) fn note_refusal(&self, now: Instant) -> Option<u64> {
         self.lock().log_throttle.note(now)
     }

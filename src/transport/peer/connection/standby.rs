@@ -1,7 +1,7 @@
 //! Keeps connections between voters open in advance, so that they are ready when the leader fails.
 //!
-//! A dial takes two round trips. Without these connections, a failover between sites would wait for up to three dials in turn:
-//! for the vote, for the first append, and for the first forwarded write.
+//! A dial takes two round trips. Without these connections, a failover between sites would wait for up to
+//! three dials in turn: for the vote, for the first append, and for the first forwarded write.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
             if !voters.contains(&own) {
                 continue;
             }
-            // Dial only the voters to which some connection is already open. Other tasks dial an unreachable voter, and report it.
+            // Dial only the voters to which some connection is already open. Other tasks dial an unreachable
+            // voter, and report it.
             let peers = voters
                 .into_iter()
                 .filter(|voter| *voter != own)

@@ -1,13 +1,14 @@
-//! Announces this node's addresses to all other nodes whenever they change, until each node has received them.
+//! Announces this node's addresses to all other nodes whenever they change, until each node has received
+//! them.
 //!
-//! A node that cannot be reached is dialed repeatedly, because it may be looking for this node at an old address. A node that
-//! has the current addresses is not dialed again.
+//! A node that cannot be reached is dialed repeatedly, because it may be looking for this node at an old
+//! address. A node that has the current addresses is not dialed again.
 //!
 //! # Invariants
 //!
-//! - At most one announcement to a node is in flight. If the node cannot be reached, the announcement is repeated after
-//!   `HELLO_RETRY_INTERVAL_MS`. A refused one is repeated only after the addresses or the key of one of the two nodes have
-//!   changed.
+//! - At most one announcement to a node is in flight. If the node cannot be reached, the announcement is
+//!   repeated after `HELLO_RETRY_INTERVAL_MS`. A refused one is repeated only after the addresses or the key
+//!   of one of the two nodes have changed.
 //! - One line is logged when this node loses contact with all others, and one when it regains contact.
 
 use std::collections::BTreeMap;
@@ -51,8 +52,8 @@ impl Announcer {
         Self { dialer }
     }
 
-    /// Sends this node's addresses to all known nodes after each change, and logs a warning if no other member
-    /// can be reached. It never returns.
+    /// Sends this node's addresses to all known nodes after each change, and logs a warning if no other
+    /// member can be reached. It never returns.
     pub fn keep_in_touch(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut changes = self.dialer.endpoint.book.changes();
@@ -74,8 +75,9 @@ impl Announcer {
                         }))
                     });
                 }
-                // From now on, pause before the first announcement to each newly known node. This node learns of a joining node
-                // a moment before that node learns of this one, so an immediate announcement would come too early.
+                // From now on, pause before the first announcement to each newly known node. This node learns
+                // of a joining node a moment before that node learns of this one, so an immediate
+                // announcement would come too early.
                 pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
                 tokio::select! {
                     _ = changes.changed() => {}
@@ -109,12 +111,12 @@ impl Announcer {
                 continue;
             }
             match self.dialer.say_hello(&peer).await {
-                // Ask the members for everyone's current addresses, because other nodes may have moved while this node was out
-                // of contact. If two nodes have both moved, the one that announces itself later learns the other's new address
-                // in this way.
+                // Ask the members for everyone's current addresses, because other nodes may have moved while
+                // this node was out of contact. If two nodes have both moved, the one that announces itself
+                // later learns the other's new address in this way.
                 Ok(()) => self.dialer.endpoint.book.have_members_asked(),
-                // The peer has refused the hello, so dial it again only after this node's or the peer's addresses have changed.
-                // The peer sends a hello itself once it knows this node.
+                // The peer has refused the hello, so dial it again only after this node's or the peer's
+                // addresses have changed. The peer sends a hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
                     tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
                     tokio::select! {
@@ -130,14 +132,15 @@ impl Announcer {
         }
     }
 
-    /// If this node is cut off from all other nodes, returns a message with the cause and what an operator can do about it.
-    /// Otherwise returns `None`.
+    /// If this node is cut off from all other nodes, returns a message with the cause and what an operator
+    /// can do about it. Otherwise returns `None`.
     pub(crate) fn what_keeps_it_from_all_others(&self) -> Option<String> {
         self.left_by_its_address().unwrap_or(None).or_else(|| self.lost())
     }
 
-    /// Returns a message for the operator if the machine no longer has the IP address in the setting `iroh_addr`. The endpoint
-    /// stays bound to that address, and does not follow the machine to a new one. Fails if the check itself cannot be made.
+    /// Returns a message for the operator if the machine no longer has the IP address in the setting
+    /// `iroh_addr`. The endpoint stays bound to that address, and does not follow the machine to a new one.
+    /// Fails if the check itself cannot be made.
     pub(crate) fn left_by_its_address(&self) -> io::Result<Option<String>> {
         let addr = self.dialer.endpoint.reach.bind_addr;
         if self.dialer.endpoint.reach.paths == Paths::Relay || addr.ip().is_unspecified() {
@@ -183,9 +186,9 @@ async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver
     }
 }
 
-/// Interprets `opened`, the result of a test bind to the IP address of `addr`. Returns a message for the operator on
-/// `AddrNotAvailable`, which means that the machine lacks the address. Any other error, such as too many open files, says
-/// nothing about the address and is passed on.
+/// Interprets `opened`, the result of a test bind to the IP address of `addr`. Returns a message for the
+/// operator on `AddrNotAvailable`, which means that the machine lacks the address. Any other error, such as
+/// too many open files, says nothing about the address and is passed on.
 fn left_by(addr: SocketAddr, opened: io::Result<()>) -> io::Result<Option<String>> {
     let (ip, port) = (addr.ip(), addr.port());
     match opened {

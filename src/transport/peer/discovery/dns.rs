@@ -1,8 +1,10 @@
-//! Resolves the host names of peers with the system's resolver: at startup, and again while a peer is not connected.
+//! Resolves the host names of peers with the system's resolver: at startup, and again while a peer is not
+//! connected.
 //!
 //! # Invariants
 //!
-//! - Each lookup runs on its own thread, because it cannot be cancelled. Neither the async runtime nor a shutdown waits for it.
+//! - Each lookup runs on its own thread, because it cannot be cancelled. Neither the async runtime nor a
+//!   shutdown waits for it.
 //! - Only one lookup of a name runs at a time, even if that lookup has timed out.
 //! - A name that stops resolving keeps its last addresses.
 
@@ -25,15 +27,16 @@ use crate::peer::connection::dialer::Dialer;
 /// Time after which a lookup counts as failed. A late answer is still used.
 const LOOKUP_TIMEOUT_MS: u64 = 5_000;
 
-/// The initial pause between two lookups of a peer's name. It is also the pause between two checks whether the peer is still
-/// connected.
+/// The initial pause between two lookups of a peer's name. It is also the pause between two checks whether
+/// the peer is still connected.
 const RETRY_MIN_MS: u64 = 1_000;
 
-/// Longest pause between two lookups of an unreachable peer's name. It is still shorter than the time for which dynamic DNS
-/// records are cached.
+/// Longest pause between two lookups of an unreachable peer's name. It is still shorter than the time for
+/// which dynamic DNS records are cached.
 const RETRY_MAX_MS: u64 = 8_000;
 
-/// Resolves the host names of all peers, and keeps their addresses in the address book up to date. It never ends.
+/// Resolves the host names of all peers, and keeps their addresses in the address book up to date. It never
+/// ends.
 pub fn resolve_host_names(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = dialer.book().changes();
@@ -86,8 +89,8 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
     }
 }
 
-/// Resolves `name` to its addresses. If `running` holds an unfinished lookup, waits for that one instead of starting another. A
-/// lookup that times out is left in `running` for the next call.
+/// Resolves `name` to its addresses. If `running` holds an unfinished lookup, waits for that one instead of
+/// starting another. A lookup that times out is left in `running` for the next call.
 pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
     let mut lookup = running.take().map_or_else(|| start(name.host.clone(), name.port), Ok)?;
     let Ok(answer) = timeout(Duration::from_millis(LOOKUP_TIMEOUT_MS), &mut lookup).await else {
@@ -97,7 +100,8 @@ pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io
     answer.map_err(io::Error::other)?.map(in_dial_order)
 }
 
-/// Sorts and deduplicates the addresses, and interleaves IPv4 with IPv6, so that both versions remain if the list is later truncated.
+/// Sorts and deduplicates the addresses, and interleaves IPv4 with IPv6, so that both versions remain if the
+/// list is later truncated.
 fn in_dial_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     for addr in &mut addresses {
         addr.set_ip(addr.ip().to_canonical());

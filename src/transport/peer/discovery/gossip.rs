@@ -1,23 +1,26 @@
-//! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses. It covers three cases.
+//! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses. It covers
+//! three cases.
 //!
-//! First, a node that was down does not know which nodes joined meanwhile. Normally it learns that from the log. But if one of
-//! the new nodes is now the leader, this node would reject it as unknown, and never get the log. So this node asks the known
-//! members whenever an unknown node calls or must be dialed. It uses their answers until its own log has a membership that is at
-//! least as new. An answer can only admit nodes: a member that is missing from it stays admitted.
+//! First, a node that was down does not know which nodes joined meanwhile. Normally it learns that from the
+//! log. But if one of the new nodes is now the leader, this node would reject it as unknown, and never get
+//! the log. So this node asks the known members whenever an unknown node calls or must be dialed. It uses
+//! their answers until its own log has a membership that is at least as new. An answer can only admit nodes:
+//! a member that is missing from it stays admitted.
 //!
-//! Second, the members are asked if a node does not answer at its known addresses. If two nodes have both changed addresses,
-//! neither can reach the other, but each has announced itself to the remaining nodes. The addresses in an answer are only hints,
-//! because the handshake proves which node is there.
+//! Second, the members are asked if a node does not answer at its known addresses. If two nodes have both
+//! changed addresses, neither can reach the other, but each has announced itself to the remaining nodes. The
+//! addresses in an answer are only hints, because the handshake proves which node is there.
 //!
-//! Third, a new node knows only the member whose ticket it was given, so it may reject the leader as unknown. The new node
-//! cannot ask that member for the membership, because the member does not admit it yet. So the leader asks the other members to
-//! send the membership to the new node.
+//! Third, a new node knows only the member whose ticket it was given, so it may reject the leader as unknown.
+//! The new node cannot ask that member for the membership, because the member does not admit it yet. So the
+//! leader asks the other members to send the membership to the new node.
 //!
 //! # Invariants
 //!
-//! - Only admitted nodes are asked, and only their answers are used. If a peer is known only from the settings, its answer is
-//!   used only while this node knows of no cluster.
-//! - Any number of unknown callers and unreachable nodes cause at most one round of queries per [`limits::VOUCHING_INTERVAL_MS`].
+//! - Only admitted nodes are asked, and only their answers are used. If a peer is known only from the
+//!   settings, its answer is used only while this node knows of no cluster.
+//! - Any number of unknown callers and unreachable nodes cause at most one round of queries per
+//!   [`limits::VOUCHING_INTERVAL_MS`].
 
 use std::time::Duration;
 
@@ -46,8 +49,8 @@ impl Gossip {
         Self { dialer }
     }
 
-    /// Queries the members for the cluster's membership and addresses, each time that `AddressBook::have_members_asked` requests
-    /// it. The future never completes.
+    /// Queries the members for the cluster's membership and addresses, each time that
+    /// `AddressBook::have_members_asked` requests it. The future never completes.
     pub fn ask_members(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             loop {
@@ -58,8 +61,8 @@ impl Gossip {
         })
     }
 
-    /// Returns `membership` with up-to-date addresses. Each other node gets the addresses from its last hello message, if there
-    /// was one, and this node gets its current addresses.
+    /// Returns `membership` with up-to-date addresses. Each other node gets the addresses from its last hello
+    /// message, if there was one, and this node gets its current addresses.
     pub(crate) fn members_where_they_are(&self, membership: &StoredMembership) -> Members {
         let mut members = Members::of(membership);
         for (node_id, info) in &mut members.nodes {
@@ -74,8 +77,8 @@ impl Gossip {
         members
     }
 
-    /// Asks each member once for the cluster's membership, and records the answers in the address book. Skips members that are
-    /// known to be unreachable, and ignores late answers.
+    /// Asks each member once for the cluster's membership, and records the answers in the address book. Skips
+    /// members that are known to be unreachable, and ignores late answers.
     async fn ask_who_belongs(&self) {
         let limit = self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let is_lost = |peer: &Peer| {
@@ -103,9 +106,9 @@ impl Gossip {
         futures::future::join_all(answers).await;
     }
 
-    /// Asks the other members to send the membership to `newcomer`, a new node that has rejected this node as unknown. Returns
-    /// whether any of them succeeded. All members are asked, because the new node accepts connections only from the member whose
-    /// ticket it was given.
+    /// Asks the other members to send the membership to `newcomer`, a new node that has rejected this node as
+    /// unknown. Returns whether any of them succeeded. All members are asked, because the new node accepts
+    /// connections only from the member whose ticket it was given.
     pub(crate) async fn ask_members_to_gossip(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
@@ -119,9 +122,9 @@ impl Gossip {
         sent.collect::<FuturesUnordered<_>>().any(async |sent| sent).await
     }
 
-    /// Sends `members` to `newcomer`, a node that is about to be added, and returns whether that succeeded. It succeeds only if
-    /// the new node accepts connections from this node. The connection is closed afterwards, because the new node is not a
-    /// member yet, and so may not stay connected.
+    /// Sends `members` to `newcomer`, a node that is about to be added, and returns whether that succeeded.
+    /// It succeeds only if the new node accepts connections from this node. The connection is closed
+    /// afterwards, because the new node is not a member yet, and so may not stay connected.
     pub(crate) async fn gossip_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
         let sent = tokio::time::timeout(limit, async {
@@ -135,8 +138,9 @@ impl Gossip {
         matches!(sent.await, Ok(Some(())))
     }
 
-    /// Sends the membership to a node that this leader is about to add. That node may know no other member. It needs the list to
-    /// accept the next leader, in case this leader dies before replicating the log to it.
+    /// Sends the membership to a node that this leader is about to add. That node may know no other member.
+    /// It needs the list to accept the next leader, in case this leader dies before replicating the log to
+    /// it.
     pub(crate) async fn send_members(&self, connection: Connection) {
         let mut members = self.dialer.endpoint.book.logged_members();
         let own = self.dialer.endpoint.own_peer();
@@ -145,7 +149,8 @@ impl Gossip {
         report_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;
     }
 
-    /// Records in the address book a membership that a peer has sent unasked. It is ignored unless the peer's key is admitted.
+    /// Records in the address book a membership that a peer has sent unasked. It is ignored unless the peer's
+    /// key is admitted.
     pub(crate) fn hear_of_members(&self, connection: &Connection, members: Members) {
         if let Some(by) = self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) {
             self.dialer.endpoint.book.vouched(by, members);

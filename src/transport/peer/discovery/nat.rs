@@ -1,15 +1,16 @@
-//! NAT traversal without an outside service. This node reports to each member the address from which that member's packets
-//! arrive. The member then announces that address as its own.
+//! NAT traversal without an outside service. This node reports to each member the address from which that
+//! member's packets arrive. The member then announces that address as its own.
 //!
-//! A report is sent when the address is first seen or has changed, and again after the member restarts. It is otherwise repeated
-//! only if the member does not announce the address. Because reports are not renewed, the member keeps announcing an address for
-//! as long as any other member uses it.
+//! A report is sent when the address is first seen or has changed, and again after the member restarts. It is
+//! otherwise repeated only if the member does not announce the address. Because reports are not renewed, the
+//! member keeps announcing an address for as long as any other member uses it.
 //!
 //! # Invariants
 //!
-//! - An address is reported only if datagrams keep arriving from it, because iroh keeps a path for a while after the peer has left it.
-//! - A node behind NAT keeps dialing unreachable members, so that its router lets their packets in. Otherwise a member that
-//!   comes back while no relay is up could not reach the node.
+//! - An address is reported only if datagrams keep arriving from it, because iroh keeps a path for a while
+//!   after the peer has left it.
+//! - A node behind NAT keeps dialing unreachable members, so that its router lets their packets in. Otherwise
+//!   a member that comes back while no relay is up could not reach the node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,8 +31,9 @@ use crate::wire::messages::ReportObservedAddress;
 /// Pause between two checks of the path to a member.
 const CHECK_INTERVAL_MS: u64 = 500;
 
-/// Pause before this node tells a member its observed address again, if the member still does not announce that address. A
-/// member on release 0.1.1 ignores these reports, so it may get one at this interval indefinitely.
+/// Pause before this node tells a member its observed address again, if the member still does not announce
+/// that address. A member on release 0.1.1 ignores these reports, so it may get one at this interval
+/// indefinitely.
 const REPEAT_INTERVAL_MS: u64 = 5_000;
 
 /// Pause before a member that has refused this node is dialed again.
@@ -40,8 +42,8 @@ const REFUSED_PAUSE_MS: u64 = 30_000;
 /// The last report that told a member from which address its packets arrive.
 struct Sent {
     addr: SocketAddr,
-    /// The boot number of the member's process when the report was sent. A different number means that the member has restarted,
-    /// and needs the report again.
+    /// The boot number of the member's process when the report was sent. A different number means that the
+    /// member has restarted, and needs the report again.
     boot: Option<u64>,
     at: Instant,
 }
@@ -103,15 +105,16 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
     }
 }
 
-/// Returns the address from which a peer's datagrams arrive, and the datagram count summed over all connections to the peer (see
-/// [`observe`]). One address stands for all of them, because iroh selects the same path on each connection.
+/// Returns the address from which a peer's datagrams arrive, and the datagram count summed over all
+/// connections to the peer (see [`observe`]). One address stands for all of them, because iroh selects the
+/// same path on each connection.
 fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
     let connections = dialer.links.connections_of(key);
     connections.iter().filter_map(observe).reduce(|(addr, sum), (_, count)| (addr, sum + count))
 }
 
-/// Handles a peer's report that this node's packets arrive from `addr`, by recording that address. The report is ignored unless
-/// the peer's key is admitted.
+/// Handles a peer's report that this node's packets arrive from `addr`, by recording that address. The report
+/// is ignored unless the peer's key is admitted.
 pub(crate) fn receive_report(dialer: &Dialer, connection: &Connection, addr: SocketAddr) {
     let Some(by) = dialer.book().admitted(&public_key(&connection.remote_id())) else { return };
     let is_connected = |node_id| {

@@ -1,4 +1,5 @@
-//! Implements the `Peers` trait, through which the services in the `raft` crate use the transport's knowledge of other nodes.
+//! Implements the `Peers` trait, through which the services in the `raft` crate use the transport's knowledge
+//! of other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,11 +29,12 @@ impl KnownPeers {
         Self { dialer }
     }
 
-    /// Connects to a node that is about to be added to the cluster, and sends it the membership. The node may know only the
-    /// member whose ticket it was given, and so reject this node. In that case, this asks the other members to introduce this
-    /// node, and dials again.
+    /// Connects to a node that is about to be added to the cluster, and sends it the membership. The node may
+    /// know only the member whose ticket it was given, and so reject this node. In that case, this asks the
+    /// other members to introduce this node, and dials again.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
-        // Clear any recorded refusal by `peer`. Otherwise the dialer might return that old error without dialing.
+        // Clear any recorded refusal by `peer`. Otherwise the dialer might return that old error without
+        // dialing.
         self.dialer.links.note_admitted_by(peer.node_id);
         let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
             Ok(connection) => {

@@ -1,6 +1,6 @@
-//! Collects, signs, sends and receives vouchers. A voucher is a member list that a member has signed. If a peer does not know
-//! this node, this node sends its vouchers to prove that it is a member. The decision logic is in
-//! [`aspen_membership::vouchers`].
+//! Collects, signs, sends and receives vouchers. A voucher is a member list that a member has signed. If a
+//! peer does not know this node, this node sends its vouchers to prove that it is a member. The decision
+//! logic is in [`aspen_membership::vouchers`].
 //!
 //! # Invariants
 //!
@@ -26,16 +26,16 @@ use crate::ticket::node::{endpoint_addr, endpoint_id, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol};
 
-/// Pause between two checks whether this node lacks a member's voucher (signed member list). It is also the pause between two
-/// checks whether a member rejects this node.
+/// Pause between two checks whether this node lacks a member's voucher (signed member list). It is also the
+/// pause between two checks whether a member rejects this node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An additional pause after this node has sent its vouchers (signed member lists) to the members that reject it. The pause
-/// throttles a removed node, which keeps sending its vouchers for as long as it runs.
+/// An additional pause after this node has sent its vouchers (signed member lists) to the members that reject
+/// it. The pause throttles a removed node, which keeps sending its vouchers for as long as it runs.
 const SHOW_PAUSE: Duration = Duration::from_secs(2);
 
-/// After each membership change, gets a voucher (a signed member list) from each member and stores it. Runs until the future is
-/// dropped.
+/// After each membership change, gets a voucher (a signed member list) from each member and stores it. Runs
+/// until the future is dropped.
 pub fn collect(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = dialer.book().changes();
@@ -74,8 +74,8 @@ async fn save(metadata: Metadata, vouchers: Vec<Voucher>, failures: &mut LogThro
     }
 }
 
-/// Answers a member's request for vouchers (signed member lists). Returns a new voucher that this node signs for the membership
-/// in its log, plus the vouchers that it has stored from other members.
+/// Answers a member's request for vouchers (signed member lists). Returns a new voucher that this node signs
+/// for the membership in its log, plus the vouchers that it has stored from other members.
 pub(crate) fn issue(endpoint: &NodeEndpoint) -> Vec<Voucher> {
     let NodeEndpoint { iroh, metadata, book, .. } = endpoint;
     let own = own_identity(endpoint);
@@ -90,8 +90,8 @@ fn verify(signer: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
         .is_some_and(|(signer, signature)| signer.verify(message, &signature).is_ok())
 }
 
-/// Periodically sends this node's vouchers (signed member lists) to the members that reject it, to prove that it is a member.
-/// Runs until the future is dropped.
+/// Periodically sends this node's vouchers (signed member lists) to the members that reject it, to prove that
+/// it is a member. Runs until the future is dropped.
 pub fn show(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let endpoint = &dialer.endpoint;
@@ -116,8 +116,8 @@ async fn show_to(endpoint: &NodeEndpoint, member: NodeId) -> Option<()> {
     Some(())
 }
 
-/// Reads the vouchers (signed member lists) that a caller sends, and admits the nodes that they prove to be members. Then closes
-/// the connection.
+/// Reads the vouchers (signed member lists) that a caller sends, and admits the nodes that they prove to be
+/// members. Then closes the connection.
 pub(crate) async fn serve(endpoint: &NodeEndpoint, raft: &RaftHandle, connection: &Connection) {
     if let Ok(Ok((_send, recv))) = timeout(endpoint.timeouts.connect, connection.accept_bi()).await {
         receive(endpoint, raft, recv).await;
@@ -125,7 +125,8 @@ pub(crate) async fn serve(endpoint: &NodeEndpoint, raft: &RaftHandle, connection
     connection.close(VarInt::from_u32(0), b"done");
 }
 
-/// Reads vouchers (signed member lists) from `recv`, verifies them, and admits the nodes that they prove to be members.
+/// Reads vouchers (signed member lists) from `recv`, verifies them, and admits the nodes that they prove to
+/// be members.
 pub(crate) async fn receive(endpoint: &NodeEndpoint, raft: &RaftHandle, mut recv: RecvStream) {
     let Some(cluster_id) = endpoint.metadata.cluster_id() else { return };
     let Ok(shown) = read_first_within::<Vec<Voucher>>(&mut recv, VOUCHERS_MAX_BYTES).await else { return };

@@ -1,4 +1,5 @@
-//! Opens a stream of AppendEntries requests to a follower, and converts transport failures into openraft's RPC errors.
+//! Opens a stream of AppendEntries requests to a follower, and converts transport failures into openraft's
+//! RPC errors.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Forwards the requests of this node's clients to the leader. Each class of traffic has one stream, which its requests share.
-//! Reads that the leader serves, disk reports and control plane calls each get a stream of their own instead.
+//! Forwards the requests of this node's clients to the leader. Each class of traffic has one stream, which
+//! its requests share. Reads that the leader serves, disk reports and control plane calls each get a stream
+//! of their own instead.
 //!
-//! The classes are separate because a lease renewal or a read index must never wait behind writes of values. Likewise, a small
-//! write must never wait behind a large one.
+//! The classes are separate because a lease renewal or a read index must never wait behind writes of values.
+//! Likewise, a small write must never wait behind a large one.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -30,8 +31,8 @@ use crate::wire::mux::{FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 
 type LeaderStream = RequestStream<ForwardRequest, ForwardAnswer>;
 
-/// A class of forwarded requests. Each class has its own stream. QUIC interleaves the packets of a connection's streams, so one
-/// class does not hold up another.
+/// A class of forwarded requests. Each class has its own stream. QUIC interleaves the packets of a
+/// connection's streams, so one class does not hold up another.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Traffic {
     /// Latency-sensitive requests that carry no values, such as read indexes and lease renewals.
@@ -55,9 +56,9 @@ impl Traffic {
         }
     }
 
-    /// The most requests that may be queued for a stream of this class. The `Bulk` queue holds only one, because each bulk
-    /// request may be megabytes in size. Further requests wait in their callers' tasks, where they count toward the node's
-    /// memory limit.
+    /// The most requests that may be queued for a stream of this class. The `Bulk` queue holds only one,
+    /// because each bulk request may be megabytes in size. Further requests wait in their callers' tasks,
+    /// where they count toward the node's memory limit.
     fn queued_max_count(self) -> usize {
         match self {
             Self::Urgent | Self::Small => FORWARD_BATCH_MAX_COUNT,
@@ -102,8 +103,8 @@ impl Forwarder for Forwarding {
 }
 
 /// The open forwarding streams, by target node and traffic class. Each stream is stored with the value that
-/// `Links::replacements`, the count of replaced connections, had when the stream was opened. Once that count has risen, the
-/// stream's connection may have been replaced, so the stream takes no new requests.
+/// `Links::replacements`, the count of replaced connections, had when the stream was opened. Once that count
+/// has risen, the stream's connection may have been replaced, so the stream takes no new requests.
 #[derive(Default)]
 struct LeaderStreams(Mutex<HashMap<StreamKey, (LeaderStream, u64)>>);
 
@@ -112,8 +113,9 @@ impl LeaderStreams {
         usable(self.lock().get(&key), replacements)
     }
 
-    /// Returns the stored stream for `key` if it is usable, because another task may have just opened it. Otherwise calls
-    /// `open`, and stores the new stream. The caller has just checked that the connection is open.
+    /// Returns the stored stream for `key` if it is usable, because another task may have just opened it.
+    /// Otherwise calls `open`, and stores the new stream. The caller has just checked that the connection is
+    /// open.
     fn open(&self, key: StreamKey, replacements: u64, open: impl FnOnce() -> LeaderStream) -> LeaderStream {
         let mut streams = self.lock();
         usable(streams.get(&key), replacements).unwrap_or_else(|| {
@@ -192,8 +194,8 @@ impl Forwarding {
     }
 }
 
-/// Returns a request stream to `node_id` at once, and opens its QUIC stream on `connection` in the background. If that takes
-/// longer than `timeout`, the queued requests fail.
+/// Returns a request stream to `node_id` at once, and opens its QUIC stream on `connection` in the
+/// background. If that takes longer than `timeout`, the queued requests fail.
 fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeout: Duration) -> LeaderStream {
     let opened = async move {
         let opened = open_raw_stream(&connection, timeout, ForwardStream.into());
@@ -202,7 +204,8 @@ fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeou
     RequestStream::open(node_id, traffic.queued_max_count(), opened)
 }
 
-/// Serves a stream of requests that another node forwards: passes each request to `handler`, and sends back its answer.
+/// Serves a stream of requests that another node forwards: passes each request to `handler`, and sends back
+/// its answer.
 pub(crate) async fn serve(
     send: SendStream,
     recv: RecvStream,
@@ -213,8 +216,8 @@ pub(crate) async fn serve(
     answer_all(messages(recv), send.into(), limits::CLIENT_REQUESTS_MAX_COUNT, max_bytes, answer).await
 }
 
-/// Turns a QUIC stream into a `futures::Stream` of its messages. Cancelling a wait for the next item does not lose a message
-/// that is half read.
+/// Turns a QUIC stream into a `futures::Stream` of its messages. Cancelling a wait for the next item does not
+/// lose a message that is half read.
 fn messages(recv: RecvStream) -> impl Stream<Item = Numbered<ForwardRequest>> {
     futures::stream::unfold(recv, |mut recv| async move {
         match next_message(&mut recv).await {

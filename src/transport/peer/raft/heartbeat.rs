@@ -1,13 +1,15 @@
 //! The stream of heartbeats to one node, which stays open from one heartbeat to the next.
 //!
-//! An idle cluster sends little but heartbeats, and opening a stream costs more than the heartbeat itself. A stream is reused
-//! only after its last request was answered, so that a late answer is never mistaken for that of another heartbeat.
+//! An idle cluster sends little but heartbeats, and opening a stream costs more than the heartbeat itself. A
+//! stream is reused only after its last request was answered, so that a late answer is never mistaken for
+//! that of another heartbeat.
 //!
 //! # Invariants
 //!
 //! - At most one heartbeat is in flight.
-//! - If a heartbeat is not answered in time, only the stream is closed, not the connection. The follower may just be slow, and a
-//!   new handshake would slow it further. A timeout while opening the stream does close the connection.
+//! - If a heartbeat is not answered in time, only the stream is closed, not the connection. The follower may
+//!   just be slow, and a new handshake would slow it further. A timeout while opening the stream does close
+//!   the connection.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +35,8 @@ struct OpenStream {
 }
 
 impl HeartbeatStream {
-    /// Sends one heartbeat and returns its answer. Opens a stream first, unless one is open on this connection.
+    /// Sends one heartbeat and returns its answer. Opens a stream first, unless one is open on this
+    /// connection.
     pub(crate) async fn beat(
         &mut self,
         connection: Connection,
@@ -54,7 +57,8 @@ impl HeartbeatStream {
             tokio::time::timeout(timeout, stream.exchange(Append { request: request.into(), view })).await;
         let answer = answer.map_err(|_| broken("the peer did not answer in time"))??;
         stream.answered_at = Some(Instant::now());
-        // Keep the stream for the next heartbeat only if this one was accepted. The follower ends the stream after a refusal.
+        // Keep the stream for the next heartbeat only if this one was accepted. The follower ends the stream
+        // after a refusal.
         self.0 = answer.is_ok().then_some(stream);
         Ok(answer)
     }

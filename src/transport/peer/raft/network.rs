@@ -41,13 +41,13 @@ use crate::wire::frame::send_message;
 use crate::wire::messages::{Append, CastPreVote, CastVote, RaftRpcProtocol, TransferLeadership};
 use crate::wire::raft::{AppendReply, append_result};
 
-/// The leader ends a stream of appends after this long without a request. Otherwise the follower would end the idle stream, and
-/// the leader would count that as a failure.
+/// The leader ends a stream of appends after this long without a request. Otherwise the follower would end
+/// the idle stream, and the leader would count that as a failure.
 const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
-/// How many times per timeout a stream of appends checks whether it is idle or stalled. The timeout is the shorter of the idle
-/// and stall timeouts. The check is periodic, because notifying the checking task of each request would cost one more task
-/// wakeup per write.
+/// How many times per timeout a stream of appends checks whether it is idle or stalled. The timeout is the
+/// shorter of the idle and stall timeouts. The check is periodic, because notifying the checking task of each
+/// request would cost one more task wakeup per write.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// Creates Raft's client for each other node.
@@ -82,8 +82,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub struct PeerClient {
     dialer: Dialer,
     target: NodeId,
-    /// The stream that carries heartbeats to `target`. It is `Some` only in the client that openraft uses for heartbeats, which
-    /// sends nothing else.
+    /// The stream that carries heartbeats to `target`. It is `Some` only in the client that openraft uses for
+    /// heartbeats, which sends nothing else.
     heartbeats: Option<HeartbeatStream>,
 }
 
@@ -157,8 +157,8 @@ impl PeerClient {
     }
 }
 
-/// Writes each append request from `input` to the QUIC stream, until `input` ends or a write fails. It increments `sent` before
-/// each write, so that an answer never arrives before its request is counted.
+/// Writes each append request from `input` to the QUIC stream, until `input` ends or a write fails. It
+/// increments `sent` before each write, so that an answer never arrives before its request is counted.
 async fn pump<S>(mut input: S, mut requests: SendStream, sent: Arc<AtomicU64>)
 where
     S: Stream<Item = AppendRequest> + Unpin,
@@ -178,24 +178,27 @@ struct AppendPipe {
     sent: Arc<AtomicU64>,
     received: u64,
     stall: Duration,
-    /// Ticks when it is time to check whether the stream is idle or stalled. The timer is reused for all answers, because
-    /// resetting a timer costs less than creating one.
+    /// Ticks when it is time to check whether the stream is idle or stalled. The timer is reused for all
+    /// answers, because resetting a timer costs less than creating one.
     check: Interval,
     pump: AbortOnDropHandle<()>,
 }
 
 impl AppendPipe {
-    /// Returns the next answer. Returns `None` if all requests are answered, and the stream has ended or has been idle for `IDLE`.
+    /// Returns the next answer. Returns `None` if all requests are answered, and the stream has ended or has
+    /// been idle for `IDLE`.
     async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
         let began = Instant::now();
-        // Postpone the first check by one period. An immediate tick would wake the thread again after each answer.
+        // Postpone the first check by one period. An immediate tick would wake the thread again after each
+        // answer.
         self.check.reset_at(began + self.check.period());
-        // This future is lazy: its timer starts only when it is first polled below, once an answer is outstanding.
+        // This future is lazy: its timer starts only when it is first polled below, once an answer is
+        // outstanding.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
-        // Whether an answer is outstanding. A stream is opened only to send a request, so count at least one, even if the
-        // sending task has not counted it yet.
+        // Whether an answer is outstanding. A stream is opened only to send a request, so count at least one,
+        // even if the sending task has not counted it yet.
         let mut is_owed = self.sent.load(Ordering::Acquire).max(1) > self.received;
         loop {
             tokio::select! {
@@ -228,7 +231,8 @@ impl AppendPipe {
 
 impl NetBackoff<TypeConfig> for PeerClient {
     fn backoff(&self) -> Option<Backoff> {
-        // Keep the retry pauses short, because a peer that restarts is back within a second, and a dial costs little.
+        // Keep the retry pauses short, because a peer that restarts is back within a second, and a dial costs
+        // little.
         let steps = [50, 100, 200].into_iter().chain(std::iter::repeat(300));
         Some(Backoff::new(steps.map(Duration::from_millis)))
     }
@@ -245,8 +249,8 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         async move {
             if self.heartbeats.is_some() {
-                // Use at least the usual RPC timeout, even if openraft asks for a shorter one. openraft does not time out a
-                // heartbeat itself, and still accepts an answer that comes late.
+                // Use at least the usual RPC timeout, even if openraft asks for a shorter one. openraft does
+                // not time out a heartbeat itself, and still accepts an answer that comes late.
                 let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
                 return Ok(self.beats(input, timeout).boxed());
             }
@@ -260,9 +264,9 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 let result = pipe.next().await?;
                 // A refusal or an error ends the stream.
                 let goes_on = matches!(result, Ok(Ok(_)));
-                // If one of this node's connections was replaced, end this stream once all its requests are answered. Raft's
-                // next stream then uses the new connection. This stream would not end by itself, because the old connection
-                // stays open for forwarded requests.
+                // If one of this node's connections was replaced, end this stream once all its requests are
+                // answered. Raft's next stream then uses the new connection. This stream would not end by
+                // itself, because the old connection stays open for forwarded requests.
                 let moves = replacements.load(Ordering::Acquire) > opened_at
                     && pipe.sent.load(Ordering::Acquire) == pipe.received;
                 Some((result, (goes_on && !moves).then_some(pipe)))

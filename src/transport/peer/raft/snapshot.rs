@@ -1,11 +1,13 @@
 //! Sends snapshot files in chunks, on a dedicated connection.
 //!
-//! The leader offers a snapshot, and the receiver answers with the offset of the first byte that it lacks. An interrupted
-//! transfer therefore resumes where it stopped. A snapshot that is still being written is sent as it grows.
+//! The leader offers a snapshot, and the receiver answers with the offset of the first byte that it lacks. An
+//! interrupted transfer therefore resumes where it stopped. A snapshot that is still being written is sent as
+//! it grows.
 //!
 //! # Invariants
 //!
-//! Each chunk has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
+//! Each chunk has a timeout, and so has the installation. A transfer as a whole has none, because links can
+//! be slow.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -32,29 +34,29 @@ use crate::wire::raft::SnapshotReply;
 
 pub(crate) mod receive;
 
-/// The timeout for each chunk of a snapshot. The receiver waits this long for the next chunk. The leader waits this long for the
-/// next chunk to appear in its snapshot file, and for the receiver to accept it.
+/// The timeout for each chunk of a snapshot. The receiver waits this long for the next chunk. The leader
+/// waits this long for the next chunk to appear in its snapshot file, and for the receiver to accept it.
 const WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 15_000;
 
-/// The base timeout for the receiver to verify and install a snapshot. Larger snapshots get more time, according to
-/// `INSTALL_BYTES_PER_S`.
+/// The base timeout for the receiver to verify and install a snapshot. Larger snapshots get more time,
+/// according to `INSTALL_BYTES_PER_S`.
 const INSTALL_TIMEOUT_MS: u64 = 30_000;
 
-/// The assumed installation speed: the installation timeout grows by one second per this many bytes of snapshot. Even an SD card
-/// is faster. A long timeout does no harm, because QUIC notices a dead peer sooner.
+/// The assumed installation speed: the installation timeout grows by one second per this many bytes of
+/// snapshot. Even an SD card is faster. A long timeout does no harm, because QUIC notices a dead peer sooner.
 const INSTALL_BYTES_PER_S: u64 = 1024 * 1024;
 
 /// The most chunks that may be queued for the stream.
 const CHUNKS_QUEUED_MAX_COUNT: usize = 8;
 
-/// How long the sender waits for the receiver's final answer after sending a chunk has failed. It is short, because a receiver
-/// sends that answer before it stops accepting chunks.
+/// How long the sender waits for the receiver's final answer after sending a chunk has failed. It is short,
+/// because a receiver sends that answer before it stops accepting chunks.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The result of offering a snapshot: the receiver's vote once the transfer has finished, or why the transfer failed. It is
-/// `Ok(None)` if the receiver dropped the offer without a reply.
+/// The result of offering a snapshot: the receiver's vote once the transfer has finished, or why the transfer
+/// failed. It is `Ok(None)` if the receiver dropped the offer without a reply.
 type Offered = Result<Option<Vote>, String>;
 
 /// The length of a snapshot, as the sender announces it before the transfer.
@@ -62,7 +64,8 @@ type Offered = Result<Option<Vote>, String>;
 pub(crate) enum Length {
     #[display("{}", ByteSize(*_0))]
     Exactly(u64),
-    /// An upper limit on the length, for a snapshot that is still being written. An empty chunk marks its end.
+    /// An upper limit on the length, for a snapshot that is still being written. An empty chunk marks its
+    /// end.
     #[display("up to {}", ByteSize(*_0))]
     AtMost(u64),
 }
@@ -88,8 +91,8 @@ pub(crate) async fn send(
         let transfer =
             Transfer { dialer, connection, target, vote, snapshot, has_read_failed: AtomicBool::new(false) };
         let sent = transfer.run().await;
-        // Verify the local snapshot file only if the failure suggests that the file is corrupt. In all other cases, reading the
-        // file again is unnecessary, because the receiver verifies each chunk.
+        // Verify the local snapshot file only if the failure suggests that the file is corrupt. In all other
+        // cases, reading the file again is unnecessary, because the receiver verifies each chunk.
         if sent
             .as_ref()
             .is_err_and(|reason| transfer.has_read_failed.load(Ordering::Relaxed) || blames_file(reason))
@@ -133,8 +136,8 @@ impl Transfer<'_> {
     async fn run(&self) -> SnapshotReply {
         let data = &self.snapshot.snapshot;
         if !data.is_complete() {
-            // Use the size of the state's database file as an upper limit for the snapshot's size. Rows take more space in the
-            // database than in a snapshot, unless the file system compresses the file.
+            // Use the size of the state's database file as an upper limit for the snapshot's size. Rows take
+            // more space in the database than in a snapshot, unless the file system compresses the file.
             let max_bytes = self.reader().last_file_bytes();
             if data.len() < max_bytes
                 && let Some(installed) = self.offer_growing(max_bytes).await?
@@ -153,7 +156,8 @@ impl Transfer<'_> {
         &self.dialer.hellos.storage.reader
     }
 
-    /// Verifies the local snapshot file. If it is corrupt, tries to write a new snapshot, and returns an error.
+    /// Verifies the local snapshot file. If it is corrupt, tries to write a new snapshot, and returns an
+    /// error.
     async fn verify(&self) -> Result<(), String> {
         let checked = self.reader().check_snapshot(&self.snapshot).await;
         checked.map_err(|corruption| format!("it is corrupt: {corruption}"))
@@ -197,8 +201,8 @@ impl Transfer<'_> {
         mut answers: mpsc::Receiver<OfferAnswer>,
     ) -> Offered {
         let len = length.max_bytes();
-        // Wait for as long as an installation may take, because the receiver may still be installing the snapshot from the
-        // previous attempt.
+        // Wait for as long as an installation may take, because the receiver may still be installing the
+        // snapshot from the previous attempt.
         let offset = match in_install_time(len, answers.recv()).await? {
             None => return Ok(None),
             Some(OfferAnswer::Ended(installed)) => return installed.map(Some),
@@ -219,7 +223,8 @@ impl Transfer<'_> {
         }
     }
 
-    /// Sends the whole snapshot from its first byte, without offering it first. This is the fallback for a receiver of release 0.1.1.
+    /// Sends the whole snapshot from its first byte, without offering it first. This is the fallback for a
+    /// receiver of release 0.1.1.
     async fn send_all(&self) -> SnapshotReply {
         self.verify().await?;
         let len = self.snapshot.snapshot.len();
@@ -244,8 +249,8 @@ impl Transfer<'_> {
         let mut file = self.reader().throttled_chunks(data.clone(), offset);
         let unreadable = |reason: String| self.note_unreadable(reason);
         while let Some(chunk) = in_chunk_time(file.try_next()).await.map_err(unreadable)? {
-            // Give up if a newer snapshot has replaced this one and less than half is sent. The log entries after this snapshot
-            // are purged, so the receiver would need the newer snapshot too.
+            // Give up if a newer snapshot has replaced this one and less than half is sent. The log entries
+            // after this snapshot are purged, so the receiver would need the newer snapshot too.
             if data.is_complete() && offset < data.len() / 2 && !self.reader().is_current_snapshot(data) {
                 return Err("a newer snapshot has replaced it, and is sent instead".to_owned());
             }

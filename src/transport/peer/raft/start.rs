@@ -10,8 +10,9 @@ use futures::future::BoxFuture;
 use super::network::Network;
 use crate::peer::connection::dialer::Dialer;
 
-/// Starts Raft with [`start::start`], using the connections of `dialer` as its network. Then creates the dialer's rollback
-/// guard, which needs the running Raft. The guard keeps nodes with a rolled-back or diverged log out of the cluster.
+/// Starts Raft with [`start::start`], using the connections of `dialer` as its network. Then creates the
+/// dialer's rollback guard, which needs the running Raft. The guard keeps nodes with a rolled-back or
+/// diverged log out of the cluster.
 ///
 /// # Errors
 ///

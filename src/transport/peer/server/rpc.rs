@@ -60,7 +60,8 @@ impl RpcServer {
                     let (server, connection, handlers) = (self.clone(), connection.clone(), handlers.clone());
                     let peer = connection.remote_id().fmt_short().to_string();
                     let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
-                    // Box this future, because it has 14 kB, and spawning and joining would otherwise copy it many times.
+                    // Box this future, because it has 14 kB, and spawning and joining would otherwise copy it
+                    // many times.
                     streams.spawn(Box::pin(async move {
                         let served = if is_snapshot {
                             serve_snapshot_stream(server.check_leader(&connection), send, recv, handlers).await
@@ -174,7 +175,8 @@ async fn vote_request(
     raft: &RaftHandle,
     request: wire::raft::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, String> {
-    // Read this node's current vote from Raft's state. Raft's metrics would not show a vote that is still being written to disk.
+    // Read this node's current vote from Raft's state. Raft's metrics would not show a vote that is still
+    // being written to disk.
     let own = raft.with_raft_state(|state| *state.vote_ref()).await;
     Ok(request.for_voter(own.map_err(|error| error.to_string())?))
 }
@@ -199,15 +201,16 @@ struct Appends {
 }
 
 impl Appends {
-    /// Reads the next append request, and checks that this node may accept it. Returns `None`, which ends the stream, in these cases:
+    /// Reads the next append request, and checks that this node may accept it. Returns `None`, which ends the
+    /// stream, in these cases:
     ///
     /// - The stream closes, fails or stalls.
     /// - The rollback guard refuses the request.
     /// - The request has entries, and the disk has no space for them.
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
         let Handlers { disk, consensus, reader, .. } = &self.handlers;
-        // Give up if nothing arrives for `STREAM_ABANDONED_MS`. The leader ends an idle stream sooner than that, so it must have
-        // abandoned this one, perhaps in the middle of a message.
+        // Give up if nothing arrives for `STREAM_ABANDONED_MS`. The leader ends an idle stream sooner than
+        // that, so it must have abandoned this one, perhaps in the middle of a message.
         let received = tokio::select! {
             biased;
             received = read_message::<Append>(&mut self.recv) => received,
@@ -255,8 +258,8 @@ async fn append(
 fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
     let payloads = request.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len() as u64,
-        // Blank and membership entries count as zero bytes. They are so small that the disk space kept in reserve holds any
-        // number of them.
+        // Blank and membership entries count as zero bytes. They are so small that the disk space kept in
+        // reserve holds any number of them.
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     });
     payloads.sum()

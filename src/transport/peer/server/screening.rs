@@ -1,8 +1,8 @@
 //! Screening: limits the memory that iroh spends on the public keys of unknown callers.
 //!
-//! For each handshake that iroh completes, it keeps about 200 bytes for the caller's key until the process exits. So after
-//! `UNSCREENED_MAX_COUNT` unknown callers, this node passes a connection to iroh only if it knows the caller's key. Any other
-//! caller is disconnected, but may first present one of these proofs:
+//! For each handshake that iroh completes, it keeps about 200 bytes for the caller's key until the process
+//! exits. So after `UNSCREENED_MAX_COUNT` unknown callers, this node passes a connection to iroh only if it
+//! knows the caller's key. Any other caller is disconnected, but may first present one of these proofs:
 //!
 //! - A ticket.
 //! - The cluster secret.
@@ -36,21 +36,22 @@ use crate::wire::messages::REFUSED;
 use crate::wire::phrases::UNKNOWN_KEY_REASON;
 use crate::wire::protocols::{Proof, Protocol};
 
-/// How many connections from unknown public keys iroh may complete. After that, this node screens callers: it rejects unknown
-/// keys before iroh stores them. iroh keeps 4 MB for this many keys. A flood at the rate limit needs 17 minutes to reach this
-/// number.
+/// How many connections from unknown public keys iroh may complete. After that, this node screens callers: it
+/// rejects unknown keys before iroh stores them. iroh keeps 4 MB for this many keys. A flood at the rate
+/// limit needs 17 minutes to reach this number.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 
-/// The most keys that screening remembers as having presented a valid proof, such as a ticket, so that they pass at their next
-/// attempt. The oldest key is forgotten first.
+/// The most keys that screening remembers as having presented a valid proof, such as a ticket, so that they
+/// pass at their next attempt. The oldest key is forgotten first.
 const SCREENED_KEYS_MAX_COUNT: usize = 1_024;
 
-/// Pause between two checks whether a caller has presented its public key in the handshake. Polling is needed, because iroh
-/// reports the key only once it has taken over the connection, and screening must decide before that.
+/// Pause between two checks whether a caller has presented its public key in the handshake. Polling is
+/// needed, because iroh reports the key only once it has taken over the connection, and screening must decide
+/// before that.
 const KEY_POLL_INTERVAL_MS: u64 = 5;
 
-/// Once `UNSCREENED_MAX_COUNT` unknown callers have connected, rejects further unknown keys before iroh completes their
-/// handshake and spends memory on them.
+/// Once `UNSCREENED_MAX_COUNT` unknown callers have connected, rejects further unknown keys before iroh
+/// completes their handshake and spends memory on them.
 pub(crate) struct Screening {
     endpoint: Arc<NodeEndpoint>,
     handlers: Handlers,
@@ -66,9 +67,9 @@ impl Screening {
         self.endpoint.unknown_count.load(Ordering::Relaxed) >= UNSCREENED_MAX_COUNT
     }
 
-    /// Screens an incoming connection by the caller's public key. Returns true if iroh may complete the handshake. Otherwise
-    /// closes the connection. An unknown caller that presents a valid proof, such as a ticket, is disconnected too, but passes
-    /// at its next attempt. Call this with a timeout.
+    /// Screens an incoming connection by the caller's public key. Returns true if iroh may complete the
+    /// handshake. Otherwise closes the connection. An unknown caller that presents a valid proof, such as a
+    /// ticket, is disconnected too, but passes at its next attempt. Call this with a timeout.
     pub(super) async fn passes(
         &self,
         connection: &IncomingZeroRttConnection,
@@ -87,7 +88,8 @@ impl Screening {
         let refusal = match proof {
             Proof::JoinTicket => match self.shows_join_ticket(connection, max_bytes).await {
                 Some(true) => None,
-                // Let the caller retry, because this node may not have applied the log entry that creates the ticket yet.
+                // Let the caller retry, because this node may not have applied the log entry that creates the
+                // ticket yet.
                 _ => Some((BUSY, "this node does not know the ticket".to_owned())),
             },
             Proof::MachineKey
@@ -111,7 +113,8 @@ impl Screening {
                     .then(|| (0, "no voucher proves that the key is a member's".to_owned()))
             }
             Proof::KeyAndHello | Proof::MachineKey => {
-                // Ask the members for their membership, because the caller may be a member that this node has not heard of yet.
+                // Ask the members for their membership, because the caller may be a member that this node has
+                // not heard of yet.
                 self.endpoint.book.have_members_asked();
                 Some((REFUSED, UNKNOWN_KEY_REASON.to_owned()))
             }
@@ -152,8 +155,8 @@ impl Screening {
         self.handlers.reader.knows_ticket(&request.secret.hash()).ok()
     }
 
-    /// Reads a client's hello, and returns `None` if the cluster's newest state knows the client's key or ticket. Otherwise
-    /// returns the code and reason with which to close the connection.
+    /// Reads a client's hello, and returns `None` if the cluster's newest state knows the client's key or
+    /// ticket. Otherwise returns the code and reason with which to close the connection.
     async fn refusal_of_client(
         &self,
         connection: &IncomingZeroRttConnection,

@@ -1,11 +1,12 @@
-//! Asks other nodes for their statements in periodic rounds, and answers their requests. A statement lists the runs of
-//! `aspen-node recover` that its sender knows of. It also has the sender's testimony: a report on its log and on known
-//! rollbacks.
+//! Asks other nodes for their statements in periodic rounds, and answers their requests. A statement lists
+//! the runs of `aspen-node recover` that its sender knows of. It also has the sender's testimony: a report on
+//! its log and on known rollbacks.
 //!
 //! # Invariants
 //!
 //! - The first round ends when all nodes have answered, or after [`ASK_TIMEOUT`].
-//! - Nothing is sent while this node has a leader, all members are connected, and there is no new recovery or proof of a rollback.
+//! - Nothing is sent while this node has a leader, all members are connected, and there is no new recovery or
+//!   proof of a rollback.
 //! - A busy node asks less often, unless it is starting or a starting node asks it (ADR 0064, rule 3).
 //! - A testimony is used only if it comes from a member, or from a machine that is listed in the settings.
 
@@ -38,25 +39,25 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_RECOVERY, connect};
 
-/// The time from the start of one round of asking the other nodes about recoveries and rollbacks to the start of the next. It
-/// keeps these calls below the other nodes' rate limit for unknown callers. A round may start later on a busy node, and sooner
-/// after `Guard::ask_now`.
+/// The time from the start of one round of asking the other nodes about recoveries and rollbacks to the start
+/// of the next. It keeps these calls below the other nodes' rate limit for unknown callers. A round may start
+/// later on a busy node, and sooner after `Guard::ask_now`.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Replaces `ROUND_INTERVAL` on a node that is still waiting to join its cluster. It is longer, because the members rate-limit
-/// such a node as an unknown caller. The rounds of asking about recoveries must leave enough of that limit for the node to apply
-/// for a node ID.
+/// Replaces `ROUND_INTERVAL` on a node that is still waiting to join its cluster. It is longer, because the
+/// members rate-limit such a node as an unknown caller. The rounds of asking about recoveries must leave
+/// enough of that limit for the node to apply for a node ID.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Pause before an unreachable member is dialed again. Only the first round of queries after startup retries, because the
-/// network may still be coming up. Later rounds dial only once, because each dial costs a handshake if another node has taken
-/// the member's address.
+/// Pause before an unreachable member is dialed again. Only the first round of queries after startup retries,
+/// because the network may still be coming up. Later rounds dial only once, because each dial costs a
+/// handshake if another node has taken the member's address.
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
 
 impl SplitWatch {
-    /// Exchanges statements about recoveries and rollbacks with other nodes, in endless rounds. A round normally asks only the
-    /// members that are not connected. It asks all known members at startup, while there is no leader, and after this node's
-    /// decision on a recovery has changed.
+    /// Exchanges statements about recoveries and rollbacks with other nodes, in endless rounds. A round
+    /// normally asks only the members that are not connected. It asks all known members at startup, while
+    /// there is no leader, and after this node's decision on a recovery has changed.
     pub(super) async fn keep_asking(&self) {
         let guard = self.inputs.dialer.guard();
         let replica = &self.inputs.replica;
@@ -70,8 +71,8 @@ impl SplitWatch {
             let due =
                 members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
             let listed_count = if guard.asks_listed() { (self.inputs.listed)(&members).len() } else { 0 };
-            // Without a leader, lengthen the pause while this node is busy. On a slow node, the handshakes of these rounds could
-            // otherwise prevent an election.
+            // Without a leader, lengthen the pause while this node is busy. On a slow node, the handshakes of
+            // these rounds could otherwise prevent an election.
             let idle = (!replica.has_leader())
                 .then(|| AbortOnDropHandle::new(tokio::spawn(idle_pause(ROUND_INTERVAL))));
             let listed = (0..listed_count).map(|number| self.ask_listed(&members, number));
@@ -82,8 +83,8 @@ impl SplitWatch {
             self.step(Event::Asked(&round));
             let pause = async {
                 sleep_until((began + interval).into()).await;
-                // Only a node that has finished starting extends its pause when it is busy. A starting node needs fresh answers
-                // to decide which candidate to vote for, and answers expire.
+                // Only a node that has finished starting extends its pause when it is busy. A starting node
+                // needs fresh answers to decide which candidate to vote for, and answers expire.
                 let Some(idle) = idle.filter(|_| guard.stage() == Stage::Member) else { return };
                 tokio::select! {
                     _ = idle => {}
@@ -99,7 +100,8 @@ impl SplitWatch {
 
     async fn ask_member(&self, node_id: NodeId) {
         let dialer = &self.inputs.dialer;
-        // Fall back to the address in Raft's membership, because the address book may not have that membership yet.
+        // Fall back to the address in Raft's membership, because the address book may not have that
+        // membership yet.
         let logged = || {
             observe::with_metrics(&self.inputs.raft, |it| it.membership_config.get_node(&node_id).cloned())
         };
@@ -109,8 +111,8 @@ impl SplitWatch {
             if has_testified == Some(true) {
                 return;
             }
-            // The member sent no report on its log (testimony), perhaps because its release is too old. Such a release checks
-            // this node during the hello of an ordinary connection instead, so open one.
+            // The member sent no report on its log (testimony), perhaps because its release is too old. Such
+            // a release checks this node during the hello of an ordinary connection instead, so open one.
             let greeted = dialer.connection(node_id, ConnectionClass::Control).await;
             if has_testified.is_some()
                 || dialer.guard().stage() != Stage::Asking
@@ -123,9 +125,10 @@ impl SplitWatch {
         }
     }
 
-    /// Exchanges statements (reports of recoveries and rollbacks) with one machine that is listed in the settings but is not in
-    /// `members`. `number` is its index among such machines. In the first round of queries after startup, this retries until the
-    /// machine is reached. Otherwise a DNS failure during boot would end that round early.
+    /// Exchanges statements (reports of recoveries and rollbacks) with one machine that is listed in the
+    /// settings but is not in `members`. `number` is its index among such machines. In the first round of
+    /// queries after startup, this retries until the machine is reached. Otherwise a DNS failure during boot
+    /// would end that round early.
     async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
         while let Some(search) = (self.inputs.listed)(members).into_iter().nth(number) {
             let is_reached = match search.await {
@@ -141,9 +144,9 @@ impl SplitWatch {
         }
     }
 
-    /// Exchanges statements (reports of recoveries and rollbacks) with the node `callee`. If the answer describes the callee's
-    /// log, passes that description to the rollback guard. Returns whether the answer had such a description, or `None` if the
-    /// node was not reached.
+    /// Exchanges statements (reports of recoveries and rollbacks) with the node `callee`. If the answer
+    /// describes the callee's log, passes that description to the rollback guard. Returns whether the answer
+    /// had such a description, or `None` if the node was not reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
         let dialer = &self.inputs.dialer;
         let key = callee.public_key;
@@ -154,15 +157,16 @@ impl SplitWatch {
         let began = Instant::now();
         let Some(answer) = self.exchange(&connection, &statement).await else { return Some(false) };
         let Some(other) = answer.introduction() else { return Some(false) };
-        // Pass the answer to the rollback guard only to inform it. Its decision to accept or refuse the node is dropped, because
-        // that applies only to hellos.
+        // Pass the answer to the rollback guard only to inform it. Its decision to accept or refuse the node
+        // is dropped, because that applies only to hellos.
         drop(dialer.guard().meet(dialer.caller(key, began), other).await);
         Some(true)
     }
 
-    /// If a run of `aspen-node recover` on this node has removed members, repeatedly sends them this node's statement about the
-    /// recovery. It dials from a new endpoint with a temporary key pair, and stores that endpoint in `temporary`. The endpoint
-    /// uses no relay, because a member that can reach a relay can call this node itself.
+    /// If a run of `aspen-node recover` on this node has removed members, repeatedly sends them this node's
+    /// statement about the recovery. It dials from a new endpoint with a temporary key pair, and stores that
+    /// endpoint in `temporary`. The endpoint uses no relay, because a member that can reach a relay can call
+    /// this node itself.
     pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
         let lost = || -> Vec<NodeInfo> {
             self.lock()
@@ -218,12 +222,12 @@ impl SplitWatch {
         answer
     }
 
-    /// Reads a caller's statement (its report of recoveries and rollbacks), and answers with this node's statement. Returns
-    /// whether the caller was answered. Only a current member, a past member, or a machine that is listed in the settings gets
-    /// an answer.
+    /// Reads a caller's statement (its report of recoveries and rollbacks), and answers with this node's
+    /// statement. Returns whether the caller was answered. Only a current member, a past member, or a machine
+    /// that is listed in the settings gets an answer.
     ///
-    /// `began` must be a time before the handshake, because the caller may create its statement before the handshake ends on
-    /// this side.
+    /// `began` must be a time before the handshake, because the caller may create its statement before the
+    /// handshake ends on this side.
     pub(crate) async fn serve(&self, connection: &Connection, began: Instant) -> bool {
         let exchange = async {
             let (mut send, mut recv) = connection.accept_bi().await.ok()?;
@@ -240,9 +244,10 @@ impl SplitWatch {
         is_known
     }
 
-    /// Returns this node's response to the `statement` of the caller `author`. If the caller is a member or is listed in the
-    /// settings, the rollback guard examines the caller's description of its log, and supplies the response. Other known callers
-    /// get an empty response. Returns `None` for an unknown caller, which gets no answer.
+    /// Returns this node's response to the `statement` of the caller `author`. If the caller is a member or
+    /// is listed in the settings, the rollback guard examines the caller's description of its log, and
+    /// supplies the response. Other known callers get an empty response. Returns `None` for an unknown
+    /// caller, which gets no answer.
     async fn respond(&self, author: PublicKey, began: Instant, statement: &Statement) -> Option<Response> {
         let dialer = &self.inputs.dialer;
         let book = self.inputs.dialer.book();
@@ -266,8 +271,8 @@ impl SplitWatch {
 
     fn notices(&self) -> Option<Notices> {
         let cluster_id = self.inputs.dialer.endpoint.metadata.cluster_id()?;
-        // A node without a log reports nothing about recoveries. Its cluster ID is unreliable, because it adopts the ID of any
-        // cluster that calls it.
+        // A node without a log reports nothing about recoveries. Its cluster ID is unreliable, because it
+        // adopts the ID of any cluster that calls it.
         let has_log = observe::with_metrics(&self.inputs.raft, observe::is_initialized);
         has_log.then(|| Notices::of(self.lock().record(), cluster_id, now_ms()))
     }

@@ -1,5 +1,5 @@
-//! Loads and saves the file that holds a node's [`Record`] of the runs of `aspen-node recover`. The file is one checksummed
-//! record, and is replaced atomically.
+//! Loads and saves the file that holds a node's [`Record`] of the runs of `aspen-node recover`. The file is
+//! one checksummed record, and is replaced atomically.
 
 use std::path::Path;
 use std::{fs, io};
@@ -11,7 +11,8 @@ use aspen_store::files::format::record::{encode_checksummed, verify_and_decode};
 /// The name of the file, in the data directory, that holds the node's record of recoveries. Must stay stable.
 pub const RECORD_FILE: &str = "quorum-history";
 
-/// Reads the record of recoveries from the data directory `dir`. Returns an empty record if the file does not exist.
+/// Reads the record of recoveries from the data directory `dir`. Returns an empty record if the file does not
+/// exist.
 ///
 /// # Errors
 ///

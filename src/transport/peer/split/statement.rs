@@ -1,5 +1,5 @@
-//! The `Statement`, in which a node reports the runs of `aspen-node recover` that it knows of. Each side of an
-//! `aspen/recovery/1` connection sends exactly one. Add new fields only at its end.
+//! The `Statement`, in which a node reports the runs of `aspen-node recover` that it knows of. Each side of
+//! an `aspen/recovery/1` connection sends exactly one. Add new fields only at its end.
 
 use aspen_membership::lineage::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
@@ -11,24 +11,26 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::or_empty;
 pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
 
-/// The most boot numbers that a `Statement` carries. Each boot number identifies one recent start of the sender. This limit does
-/// not apply to a hello message, which carries all the boot numbers that the sender remembers.
+/// The most boot numbers that a `Statement` carries. Each boot number identifies one recent start of the
+/// sender. This limit does not apply to a hello message, which carries all the boot numbers that the sender
+/// remembers.
 const BOOTS_MAX_COUNT: usize = 64;
 
-/// A fixed string that is included in the signed bytes of each statement. It keeps the signature from being mistaken for one
-/// that the same key made for another purpose. Must stay stable.
+/// A fixed string that is included in the signed bytes of each statement. It keeps the signature from being
+/// mistaken for one that the same key made for another purpose. Must stay stable.
 const CONTEXT: &str = "aspen recovery 1";
 
-/// A node's report of the runs of `aspen-node recover` that it has made or heard of. It normally includes a description of the
-/// sender's process and log. If the sender dials under a temporary key, it includes a signature by the sender's real key
-/// instead.
+/// A node's report of the runs of `aspen-node recover` that it has made or heard of. It normally includes a
+/// description of the sender's process and log. If the sender dials under a temporary key, it includes a
+/// signature by the sender's real key instead.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Statement {
     pub(super) notices: Notices,
-    /// The sender's real key, and its signature of `notices`. Present only if the sender dials under a temporary key.
+    /// The sender's real key, and its signature of `notices`. Present only if the sender dials under a
+    /// temporary key.
     signed: Option<(PublicKey, Vec<u8>)>,
-    /// The sender's description of its process and its log. It is absent if the sender dials under a temporary key, or runs a
-    /// release before 0.1.4.
+    /// The sender's description of its process and its log. It is absent if the sender dials under a
+    /// temporary key, or runs a release before 0.1.4.
     #[serde(deserialize_with = "or_empty")]
     introduction: Option<Introduction>,
 }
@@ -39,8 +41,8 @@ impl Statement {
         Self { notices, signed: None, introduction: Some(introduction) }
     }
 
-    /// Creates a statement that is signed with the node's real `key`, to be sent from the temporary key `caller`. The signature
-    /// covers `caller`, so no other caller can replay the statement.
+    /// Creates a statement that is signed with the node's real `key`, to be sent from the temporary key
+    /// `caller`. The signature covers `caller`, so no other caller can replay the statement.
     pub(super) fn signed(notices: Notices, key: &SecretKey, caller: PublicKey) -> Self {
         let signature = key.sign(&signed_bytes(&notices, caller)).to_bytes().to_vec();
         Self { notices, signed: Some((public_key(&key.public()), signature)), introduction: None }
@@ -54,8 +56,8 @@ impl Statement {
         endpoint_id(key)?.verify(&signed_bytes(&self.notices, remote), &signature).ok().map(|()| *key)
     }
 
-    /// Returns the sender's description of its process and log, if there is one. Returns `None` for a signed statement, because
-    /// the signature does not cover that description.
+    /// Returns the sender's description of its process and log, if there is one. Returns `None` for a signed
+    /// statement, because the signature does not cover that description.
     pub(super) fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_ref().filter(|_| self.signed.is_none())
     }

@@ -1,5 +1,5 @@
-//! Drives the state machine that decides whether a run of `aspen-node recover` has replaced this node's cluster. Puts its
-//! decisions into effect, and saves them to disk.
+//! Drives the state machine that decides whether a run of `aspen-node recover` has replaced this node's
+//! cluster. Puts its decisions into effect, and saves them to disk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,8 +33,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A quorum counts as lost after this many election timeouts without a leader. A failover takes two or three.
 const ELECTION_TIMEOUTS_MAX_COUNT: u64 = 8;
 
-/// A function that looks for the machines that are listed in the settings but are not among the given members. It returns one
-/// `Search` future per machine. That future yields the nodes that run on the machine, or `None` if the machine was not reached.
+/// A function that looks for the machines that are listed in the settings but are not among the given
+/// members. It returns one `Search` future per machine. That future yields the nodes that run on the machine,
+/// or `None` if the machine was not reached.
 pub type Listed = Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<Search> + Send + Sync>;
 
 /// A future that looks for the nodes on one machine that is listed in the settings. See [`Listed`].
@@ -46,7 +47,8 @@ pub struct RecoveryWatchInputs {
     pub dialer: Dialer,
     /// This node's Raft, from which the current members are read.
     pub raft: RaftHandle,
-    /// This node's replica. The `SplitWatch` uses it to make the node refuse requests, and to publish findings for `aspen doctor`.
+    /// This node's replica. The `SplitWatch` uses it to make the node refuse requests, and to publish
+    /// findings for `aspen doctor`.
     pub replica: Arc<Replica>,
     /// This node's consensus state, which records when a quorum was last confirmed.
     pub consensus: Arc<ConsensusState>,
@@ -64,18 +66,18 @@ pub struct RecoveryWatchInputs {
 pub struct SplitWatch {
     pub(super) inputs: RecoveryWatchInputs,
     watch: Mutex<Watch>,
-    /// Notified when a starting node asks for this node's state. A busy node pauses longer between its own queries to the other
-    /// members, and this notification ends that longer pause. The starting node needs to know whether this node can still win an
-    /// election.
+    /// Notified when a starting node asks for this node's state. A busy node pauses longer between its own
+    /// queries to the other members, and this notification ends that longer pause. The starting node needs to
+    /// know whether this node can still win an election.
     pub(super) asked_by_starting_node: Notify,
 }
 
 impl SplitWatch {
-    /// Creates the watch. Loads this node's stored decisions about runs of `aspen-node recover`, and puts them into effect. Call
-    /// it before the node answers any peer or client. It blocks the thread.
+    /// Creates the watch. Loads this node's stored decisions about runs of `aspen-node recover`, and puts
+    /// them into effect. Call it before the node answers any peer or client. It blocks the thread.
     pub fn new(mut inputs: RecoveryWatchInputs) -> Arc<Self> {
-        // Resolve symbolic links, such as the one that systemd creates. Messages advise the operator to move the data directory,
-        // and must name the real directory.
+        // Resolve symbolic links, such as the one that systemd creates. Messages advise the operator to move
+        // the data directory, and must name the real directory.
         inputs.dir = inputs.dir.canonicalize().unwrap_or(inputs.dir);
         let loaded = if inputs.is_on_disk { record_file::load(&inputs.dir) } else { Ok(Record::default()) };
         let record = loaded.unwrap_or_else(|error| {
@@ -134,8 +136,8 @@ impl SplitWatch {
         }
     }
 
-    /// Passes `event` to the `Watch` state machine, and applies the resulting state. That may stop or resume this node's
-    /// service, and updates the findings that operators see.
+    /// Passes `event` to the `Watch` state machine, and applies the resulting state. That may stop or resume
+    /// this node's service, and updates the findings that operators see.
     pub(super) fn step(&self, event: Event<'_>) {
         let RecoveryWatchInputs { dialer, replica, dir, .. } = &self.inputs;
         let guard = dialer.guard();
@@ -180,7 +182,8 @@ impl SplitWatch {
         }
     }
 
-    /// Keeps saving the record of recoveries to disk as it changes, and saves it one last time after `stop` is cancelled.
+    /// Keeps saving the record of recoveries to disk as it changes, and saves it one last time after `stop`
+    /// is cancelled.
     async fn keep_saved(&self, stop: &CancellationToken) {
         if !self.inputs.is_on_disk {
             return;

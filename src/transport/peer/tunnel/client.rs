@@ -1,7 +1,8 @@
-//! The client's end of a tunnel. It forwards local TCP connections to one member, and switches to another member if that one fails.
+//! The client's end of a tunnel. It forwards local TCP connections to one member, and switches to another
+//! member if that one fails.
 //!
-//! The tunnel never resends data. When it switches members, it closes the local connections. The local programs then reconnect,
-//! as they would after a server restart.
+//! The tunnel never resends data. When it switches members, it closes the local connections. The local
+//! programs then reconnect, as they would after a server restart.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -40,19 +41,21 @@ const DIAL_STAGGER: Duration = Duration::from_millis(300);
 /// Pause before the members are dialed again.
 const REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long the tunnel stays with an unresponsive member after this machine's addresses have changed. The address change is then
-/// the likely cause, and not the member. QUIC migrates the connection meanwhile, and in-flight requests survive.
+/// How long the tunnel stays with an unresponsive member after this machine's addresses have changed. The
+/// address change is then the likely cause, and not the member. QUIC migrates the connection meanwhile, and
+/// in-flight requests survive.
 const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
-/// How long a new local connection may wait to be forwarded before it is closed. In this time the local program must send its
-/// first byte, and the tunnel must be connected to a member.
+/// How long a new local connection may wait to be forwarded before it is closed. In this time the local
+/// program must send its first byte, and the tunnel must be connected to a member.
 const MEMBER_WAIT: Duration = Duration::from_secs(10);
 
-/// The most concurrent local connections. Each uses one QUIC stream. The limit is one below the node's stream limit, because the
-/// tunnel needs a stream for its hello and the node's status reports.
+/// The most concurrent local connections. Each uses one QUIC stream. The limit is one below the node's stream
+/// limit, because the tunnel needs a stream for its hello and the node's status reports.
 const CONNECTIONS_MAX_COUNT: usize = WIRE_STREAMS_MAX_COUNT as usize - 1;
 
-/// Minimum time between two `TunnelEvent::Full` notifications, which say that the limit on local connections is reached.
+/// Minimum time between two `TunnelEvent::Full` notifications, which say that the limit on local connections
+/// is reached.
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Size of the buffer through which a member's replies are copied to a local connection.
@@ -79,8 +82,8 @@ pub struct Tunnel {
     observed: Arc<ObservedAddresses>,
     ticket: ClientTicket,
     listen: SocketAddr,
-    /// The QUIC connection to the current member, over which new local connections are forwarded. It is `None` while there is no
-    /// usable member.
+    /// The QUIC connection to the current member, over which new local connections are forwarded. It is
+    /// `None` while there is no usable member.
     current: watch::Sender<Option<Connection>>,
     /// Limits the concurrent local connections. Each holds one permit.
     slots: Arc<Semaphore>,
@@ -88,8 +91,8 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Opens the client's iroh endpoint, and starts to accept local connections on `listener`. No member is dialed until `run`
-    /// is called. The endpoint contacts only the members and their relays.
+    /// Opens the client's iroh endpoint, and starts to accept local connections on `listener`. No member is
+    /// dialed until `run` is called. The endpoint contacts only the members and their relays.
     ///
     /// # Errors
     ///
@@ -110,8 +113,8 @@ impl Tunnel {
         })
     }
 
-    /// Keeps the tunnel connected to a member, and switches to another if that one fails. Reconnecting has no time limit.
-    /// Returns only with an error, in these cases:
+    /// Keeps the tunnel connected to a member, and switches to another if that one fails. Reconnecting has no
+    /// time limit. Returns only with an error, in these cases:
     ///
     /// - The cluster refuses this client's key.
     /// - `aspen-node recover` has replaced the cluster.
@@ -142,8 +145,8 @@ impl Tunnel {
                     Trouble::Refused(reason) if self.ticket.secret.is_some() => {
                         return TunnelError::Refused(reason);
                     }
-                    // Keep using a member without a leader until a better one is found. It still answers stale reads, and its
-                    // errors say what is wrong.
+                    // Keep using a member without a leader until a better one is found. It still answers
+                    // stale reads, and its errors say what is wrong.
                     trouble @ Trouble::NoLeader => {
                         notify(TunnelEvent::Lost(member.node_id, trouble.to_string()));
                     }
@@ -199,8 +202,8 @@ impl Tunnel {
         Hello { cluster_id: self.ticket.cluster_id, secret: self.ticket.secret.clone(), listen: self.listen }
     }
 
-    /// Returns this machine's addresses. iroh can learn of a change late, so the result also has the source addresses that the
-    /// kernel would now use to reach `member`.
+    /// Returns this machine's addresses. iroh can learn of a change late, so the result also has the source
+    /// addresses that the kernel would now use to reach `member`.
     fn addresses(&self, member: &Member) -> BTreeSet<SocketAddr> {
         let used = self.ticket.members.iter().filter(|peer| peer.node_id == member.node_id);
         let sources =
@@ -214,8 +217,8 @@ impl Tunnel {
             .collect()
     }
 
-    /// Updates the ticket's list of members from the report of `member`. Only a member that has a leader is trusted, because one
-    /// without a leader may have been removed from the cluster.
+    /// Updates the ticket's list of members from the report of `member`. Only a member that has a leader is
+    /// trusted, because one without a leader may have been removed from the cluster.
     fn learn_members(&mut self, member: &Member, notify: &mut dyn FnMut(TunnelEvent)) {
         let Some((cluster_id, members)) = member.cluster().filter(|_| member.trouble().is_none()) else {
             return;
@@ -242,16 +245,17 @@ impl Tunnel {
         found.unwrap_or(Err(TunnelError::Unreachable(reasons)))
     }
 
-    /// Dials the members repeatedly until it finds a replacement for `used`, the current member. It normally accepts only a
-    /// member that has a leader. If `used` no longer answers, it accepts any member that admits this client.
+    /// Dials the members repeatedly until it finds a replacement for `used`, the current member. It normally
+    /// accepts only a member that has a leader. If `used` no longer answers, it accepts any member that
+    /// admits this client.
     async fn find_better(
         &self,
         used: &Member,
         notify: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
-        // `reported` keeps the user from getting the same `Unreachable` event repeatedly, for example while a relay is flapping.
-        // The event is sent again only if a different set of relays refuses this client, or if a node turns out to have joined
-        // another cluster.
+        // `reported` keeps the user from getting the same `Unreachable` event repeatedly, for example while a
+        // relay is flapping. The event is sent again only if a different set of relays refuses this client,
+        // or if a node turns out to have joined another cluster.
         let mut reported = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
@@ -273,8 +277,9 @@ impl Tunnel {
         }
     }
 
-    /// Dials each member at most once, and returns the first one that has a leader. If none has, returns any member that admits
-    /// this client's key. The current member `used` is dialed last, and only if its connection has closed.
+    /// Dials each member at most once, and returns the first one that has a leader. If none has, returns any
+    /// member that admits this client's key. The current member `used` is dialed last, and only if its
+    /// connection has closed.
     async fn find(&self, used: Option<&Member>) -> Result<Member, Vec<(NodeId, Trouble)>> {
         let ClientTicket { members, secret, .. } = &self.ticket;
         let hello = &self.hello();
@@ -282,8 +287,8 @@ impl Tunnel {
         let mut troubles = Vec::new();
         if let Some(used) = used {
             peers.sort_by_key(|peer| peer.node_id == used.node_id);
-            // Do not dial the current member while its connection is open, because a second connection would make the member
-            // close the first.
+            // Do not dial the current member while its connection is open, because a second connection would
+            // make the member close the first.
             if used.connection.close_reason().is_none() {
                 peers.retain(|peer| peer.node_id != used.node_id);
                 troubles.push((used.node_id, used.trouble().unwrap_or(Trouble::Silent)));
@@ -296,8 +301,8 @@ impl Tunnel {
         let mut dials = dials.collect::<FuturesUnordered<_>>();
         let mut without_leader = None;
         loop {
-            // If a member without a leader has answered, stop waiting for the other dials as soon as it gets a leader. An
-            // election can end long before the dial to the dead leader times out.
+            // If a member without a leader has answered, stop waiting for the other dials as soon as it gets
+            // a leader. An election can end long before the dial to the dead leader times out.
             let elected = OptionFuture::from(without_leader.as_ref().map(recovery));
             let (node_id, dialed) = tokio::select! {
                 Some(()) = elected => break,
@@ -309,9 +314,9 @@ impl Tunnel {
             match dialed {
                 Ok(member) if member.trouble().is_none() => return Ok(member),
                 Ok(member) => without_leader = Some(member),
-                // If the client presented a ticket's secret, one refusal is final, because all members judge a ticket alike.
-                // Without a secret, try the other members, because only some of them may have the client's key in their
-                // settings.
+                // If the client presented a ticket's secret, one refusal is final, because all members judge
+                // a ticket alike. Without a secret, try the other members, because only some of them may have
+                // the client's key in their settings.
                 Err(refusal @ Trouble::Refused(_)) if secret.is_some() => {
                     return Err(vec![(node_id, refusal)]);
                 }
@@ -355,15 +360,16 @@ async fn recovery(member: &Member) {
     }
 }
 
-/// Closes the connection to a member. If the member is stopping, it first gets time to answer the requests in flight.
+/// Closes the connection to a member. If the member is stopping, it first gets time to answer the requests in
+/// flight.
 fn leave(member: Member) {
     if member.trouble() == Some(Trouble::Stopping) {
         tokio::spawn(async move { timeout(DRAIN_TIMEOUT, member.connection.closed()).await.ok() });
     }
 }
 
-/// Accepts local connections, and carries each through the tunnel while it holds a permit of `slots`. Further connections wait
-/// for a permit.
+/// Accepts local connections, and carries each through the tunnel while it holds a permit of `slots`. Further
+/// connections wait for a permit.
 async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Receiver<Option<Connection>>) {
     loop {
         let Ok((local, _)) = listener.accept().await else {
@@ -379,13 +385,13 @@ async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Re
     }
 }
 
-/// Forwards one local TCP connection over a new QUIC stream to the current member, in both directions, until the member ends the
-/// stream. Any failure just closes the local connection.
+/// Forwards one local TCP connection over a new QUIC stream to the current member, in both directions, until
+/// the member ends the stream. Any failure just closes the local connection.
 async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connection>>) -> Option<()> {
     local.set_nodelay(true).ok()?;
     let opened = async {
-        // Open the stream only once the local program has sent something. The node learns of a QUIC stream only when its first
-        // byte arrives, so the node could never close a stream on which nothing is sent.
+        // Open the stream only once the local program has sent something. The node learns of a QUIC stream
+        // only when its first byte arrives, so the node could never close a stream on which nothing is sent.
         local.readable().await.ok()?;
         let is_open = |connection: &Option<Connection>| {
             connection.as_ref().is_some_and(|it| it.close_reason().is_none())
@@ -399,8 +405,8 @@ async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connect
         // A node may answer without reading the whole request, so an error here does not end the download.
         tokio::io::copy(&mut read, &mut send).await.ok();
         send.finish().ok();
-        // End this local connection soon after the connection to the member has closed. Otherwise a program that does not read
-        // its reply would occupy one of the tunnel's connection slots forever.
+        // End this local connection soon after the connection to the member has closed. Otherwise a program
+        // that does not read its reply would occupy one of the tunnel's connection slots forever.
         connection.closed().await;
         sleep(DRAIN_TIMEOUT).await;
     };

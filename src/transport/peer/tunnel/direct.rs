@@ -1,5 +1,5 @@
-//! A tunnel through which a program sends HTTP requests to a node from within its own process. Unlike `aspen connect`, it opens
-//! no local port, so other users of the machine cannot use it.
+//! A tunnel through which a program sends HTTP requests to a node from within its own process. Unlike
+//! `aspen connect`, it opens no local port, so other users of the machine cannot use it.
 //!
 //! # Invariants
 //!
@@ -28,9 +28,9 @@ use super::member::{Member, Trouble};
 use crate::network::endpoint::close_endpoint;
 use crate::ticket::client::ClientTicket;
 
-/// Pause before a node is dialed a second time, after it has closed the first connection. A node does that if an earlier process
-/// with the same client key still had a connection open: it closes both. Both sides must see those connections close before the
-/// second dial.
+/// Pause before a node is dialed a second time, after it has closed the first connection. A node does that if
+/// an earlier process with the same client key still had a connection open: it closes both. Both sides must
+/// see those connections close before the second dial.
 const REDIAL_PAUSE_MS: u64 = 100;
 
 /// Size limit of an HTTP reply body. The client library has the same limit.
@@ -39,8 +39,8 @@ const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// A weak reference to the connection to one node. The mutex is held while that node is dialed.
 type Slot = Arc<tokio::sync::Mutex<Weak<Member>>>;
 
-/// The network endpoint from which a client connects to nodes in-process. The cluster must already admit the client's key.
-/// Clones share the endpoint.
+/// The network endpoint from which a client connects to nodes in-process. The cluster must already admit the
+/// client's key. Clones share the endpoint.
 #[derive(Clone, Debug)]
 pub struct DirectEndpoint {
     endpoint: ClientEndpoint,
@@ -113,7 +113,8 @@ impl DirectEndpoint {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let hello = Hello { cluster_id: None, secret: None, listen };
         match Member::dial(&self.endpoint, peer, &hello).await {
-            // If this key still has an older connection to the node, the node closes both that one and the new one. So dial once more.
+            // If this key still has an older connection to the node, the node closes both that one and the
+            // new one. So dial once more.
             Err(Trouble::Closed(_)) => {
                 sleep(Duration::from_millis(REDIAL_PAUSE_MS)).await;
                 Member::dial(&self.endpoint, peer, &hello).await

@@ -27,11 +27,12 @@ pub enum TunnelError {
     /// The cluster does not admit this client's public key, or it still runs release 0.1.0.
     #[error("the cluster refuses this client: {0}")]
     Refused(String),
-    /// The client could not connect to any of the members that it dialed. A `Tunnel` returns this only for its first connection.
+    /// The client could not connect to any of the members that it dialed. A `Tunnel` returns this only for
+    /// its first connection.
     #[error("no member of the cluster can be reached ({0})")]
     Unreachable(String),
-    /// No member of the ticket's cluster has answered, and the node with this ID now belongs to a different cluster because of
-    /// `aspen-node recover`.
+    /// No member of the ticket's cluster has answered, and the node with this ID now belongs to a different
+    /// cluster because of `aspen-node recover`.
     #[error("the cluster was recovered: node {0} has a new cluster ID, and no old member answers")]
     Recovered(NodeId),
 }
@@ -65,8 +66,8 @@ impl ClientEndpoint {
         } else {
             relays_of(&ticket.members).map(|url| reach::config(url, pass.as_ref())).collect()
         };
-        // Limit flow control for each stream, not for the whole connection. With a shared window, programs that do not read
-        // their replies would block all others.
+        // Limit flow control for each stream, not for the whole connection. With a shared window, programs
+        // that do not read their replies would block all others.
         let quic = quic_builder(&LinkTimeouts::wan())
             .receive_window(VarInt::MAX)
             .max_concurrent_bidi_streams(VarInt::from_u32(0));
@@ -87,17 +88,17 @@ impl ClientEndpoint {
         Ok(endpoint)
     }
 
-    /// Makes the relay multiplexer (`RelayMux`) connect to the relays of these members, and disconnect from all others. Does
-    /// nothing if this endpoint has no multiplexer.
+    /// Makes the relay multiplexer (`RelayMux`) connect to the relays of these members, and disconnect from
+    /// all others. Does nothing if this endpoint has no multiplexer.
     pub(super) fn use_relays_of(&self, members: &[Peer]) {
         if let Some(mux) = &self.relays {
             mux.set_relays(relays_of(members));
         }
     }
 
-    /// Returns an explanation for each relay that refuses this client's key. The list is empty if this endpoint has no relay
-    /// multiplexer (`RelayMux`). Such a refusal does not end the tunnel, because it may be wrong: a relay is not authenticated,
-    /// and the node that hosts it may have outdated state.
+    /// Returns an explanation for each relay that refuses this client's key. The list is empty if this
+    /// endpoint has no relay multiplexer (`RelayMux`). Such a refusal does not end the tunnel, because it may
+    /// be wrong: a relay is not authenticated, and the node that hosts it may have outdated state.
     pub(super) fn relay_refusals(&self) -> Vec<Cause> {
         let refusal = |url| Cause {
             observation: format!("the relay {url} does not admit this client's key"),
@@ -106,9 +107,9 @@ impl ClientEndpoint {
         self.relays.iter().flat_map(|mux| mux.refusing()).map(refusal).collect()
     }
 
-    /// Returns the addresses that iroh must dial to reach the member `info`. If the client uses the relay multiplexer
-    /// (`RelayMux`), the member's relay URL is replaced with that of the multiplexer's relay on loopback. The multiplexer
-    /// forwards from there to the real relays.
+    /// Returns the addresses that iroh must dial to reach the member `info`. If the client uses the relay
+    /// multiplexer (`RelayMux`), the member's relay URL is replaced with that of the multiplexer's relay on
+    /// loopback. The multiplexer forwards from there to the real relays.
     pub(super) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
     }

@@ -17,10 +17,12 @@ use crate::ticket::node::endpoint_addr;
 use crate::wire::frame::{StreamError, next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::{ALPN_CLIENT, REFUSED};
 
-/// Timeout for connecting to a member and being admitted by it. It is long enough for a connection over a relay.
+/// Timeout for connecting to a member and being admitted by it. It is long enough for a connection over a
+/// relay.
 const DIAL_TIMEOUT_MS: u64 = 6_000;
 
-/// The client looks for another member once its current member has sent no status report, or has had no leader, for this long.
+/// The client looks for another member once its current member has sent no status report, or has had no
+/// leader, for this long.
 const TROUBLE_AFTER_MS: u64 = 5 * REPORT_INTERVAL_MS;
 
 /// Size limit of a member's report. The largest report lists the addresses of all members.
@@ -135,8 +137,9 @@ impl Member {
         } else if is_old(heard.at) {
             Some(Trouble::Silent)
         } else {
-            // Return `NoLeader` only if a report has arrived since the last one with a leader (`at < heard.at`). Otherwise a
-            // member that has just stopped responding would be mistaken for one without a leader.
+            // Return `NoLeader` only if a report has arrived since the last one with a leader
+            // (`at < heard.at`). Otherwise a member that has just stopped responding would be mistaken for
+            // one without a leader.
             heard.leader_at.is_none_or(|at| is_old(at) && at < heard.at).then_some(Trouble::NoLeader)
         }
     }
@@ -148,8 +151,8 @@ impl Drop for Member {
     }
 }
 
-/// Reads the member's status reports until the stream ends, and publishes each through `heard_sender`. It needs no timeout,
-/// because QUIC's idle timeout limits the wait for a report.
+/// Reads the member's status reports until the stream ends, and publishes each through `heard_sender`. It
+/// needs no timeout, because QUIC's idle timeout limits the wait for a report.
 async fn read_reports(mut reports: RecvStream, heard_sender: watch::Sender<Heard>) {
     while let Ok(Some(len)) = next_len(&mut reports, REPORT_MAX_BYTES).await
         && let Ok(Report { has_leader, cluster, observed }) = read_rest(&mut reports, len).await

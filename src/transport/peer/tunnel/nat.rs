@@ -1,8 +1,8 @@
-//! How a client behind NAT learns its router's public address. The client needs that address for a direct path to a member
-//! behind another NAT.
+//! How a client behind NAT learns its router's public address. The client needs that address for a direct
+//! path to a member behind another NAT.
 //!
-//! Only a member that the client reaches directly can see the address. So while the connection to the current member is relayed,
-//! the client connects briefly to the other members.
+//! Only a member that the client reaches directly can see the address. So while the connection to the current
+//! member is relayed, the client connects briefly to the other members.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,23 +17,25 @@ use super::member::Member;
 use super::{DRAIN_TIMEOUT, Hello, REPORT_INTERVAL_MS};
 use crate::network::endpoint::observed::ObservedAddresses;
 
-/// Pause between two rounds of asking the other members for this client's public address. Behind a symmetric NAT the connection
-/// stays relayed, so the rounds never end.
+/// Pause between two rounds of asking the other members for this client's public address. Behind a symmetric
+/// NAT the connection stays relayed, so the rounds never end.
 const ASK_INTERVAL_MS: u64 = 60_000;
 
-/// How long this client waits for another member to report the client's public address, in units of `REPORT_INTERVAL_MS`. The
-/// member sees that address only over a direct path, and a connection that began on a relay needs this time to find one.
+/// How long this client waits for another member to report the client's public address, in units of
+/// `REPORT_INTERVAL_MS`. The member sees that address only over a direct path, and a connection that began on
+/// a relay needs this time to find one.
 const REPORTS_MAX_COUNT: usize = 6;
 
-/// Keeps recording in `observed` the addresses under which members see this client, for as long as the tunnel uses the member `used`.
+/// Keeps recording in `observed` the addresses under which members see this client, for as long as the tunnel
+/// uses the member `used`.
 pub(super) async fn learn_addresses(
     endpoint: &ClientEndpoint,
     observed: &ObservedAddresses,
     used: &Member,
     hello: &Hello,
 ) -> Infallible {
-    // Let the connection to the previous member drain before dialing the others. A second connection to that member would close
-    // the first one, and abort its requests in flight.
+    // Let the connection to the previous member drain before dialing the others. A second connection to that
+    // member would close the first one, and abort its requests in flight.
     let mut ask_at = Instant::now() + DRAIN_TIMEOUT;
     loop {
         sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;

@@ -2,11 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - No stream of a client is served before the client's public key is admitted. A caller with an unknown key causes no write to
-//!   the store, unless it has a valid ticket.
+//! - No stream of a client is served before the client's public key is admitted. A caller with an unknown key
+//!   causes no write to the store, unless it has a valid ticket.
 //! - A client key has at most one connection to a node.
-//! - If a client is revoked or otherwise changed, its connection is closed within `REPORT_INTERVAL_MS` after this node has
-//!   applied the change.
+//! - If a client is revoked or otherwise changed, its connection is closed within `REPORT_INTERVAL_MS` after
+//!   this node has applied the change.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ use crate::wire::frame::write_message;
 use crate::wire::messages::REFUSED;
 use crate::wire::phrases::{OTHER_CLUSTER_REASON, RECOVERED};
 
-/// The most members that a node lists in its status report to a tunnel client. The number is limited, because the client may
-/// dial all of them when its current member fails.
+/// The most members that a node lists in its status report to a tunnel client. The number is limited, because
+/// the client may dial all of them when its current member fails.
 const MEMBERS_MAX_COUNT: usize = 16;
 
 /// The parts of a node that tunnels use.
@@ -126,8 +126,8 @@ impl TunnelServer {
             Some(client) => client,
             None => self.admit_new_key(key, secret, &tunnels.service).await?,
         };
-        // If this key already has a connection, close both the old and the new one, and let the client dial again. Otherwise
-        // iroh would keep sending to the old connection's address.
+        // If this key already has a connection, close both the old and the new one, and let the client dial
+        // again. Otherwise iroh would keep sending to the old connection's address.
         if !self.dialer.links.connections_of(key).is_empty() {
             let reason = "another connection with this key was opened";
             self.dialer.links.close_all_of(key, reason.as_bytes());
@@ -137,8 +137,8 @@ impl TunnelServer {
         Ok(Admitted { client, listen, reports })
     }
 
-    /// Admits a client whose key this node does not know yet. Looks the key up in the cluster's newest state, and redeems the
-    /// client's ticket if the key is not there.
+    /// Admits a client whose key this node does not know yet. Looks the key up in the cluster's newest state,
+    /// and redeems the client's ticket if the key is not there.
     async fn admit_new_key(
         &self,
         key: PublicKey,
@@ -164,13 +164,14 @@ impl TunnelServer {
         Ok(access.client_with_key(&key).ok_or(AuthError::NotAdmitted)?)
     }
 
-    /// Serves an admitted client until its connection ends. Passes each of its streams to the client port, and sends it periodic
-    /// status reports. Closes the connection if the client is revoked or changed.
+    /// Serves an admitted client until its connection ends. Passes each of its streams to the client port,
+    /// and sends it periodic status reports. Closes the connection if the client is revoked or changed.
     pub(crate) async fn serve_tunnel(&self, connection: &Connection, admitted: Admitted, tunnels: &Tunnels) {
         let (Admitted { client, listen, reports }, key) = (admitted, public_key(&connection.remote_id()));
         let accept = async {
             while let Ok((send, recv)) = connection.accept_bi().await {
-                // If the client port has stopped, this send fails and drops the stream, which ends the stream for the client.
+                // If the client port has stopped, this send fails and drops the stream, which ends the stream
+                // for the client.
                 tunnels
                     .connections
                     .send(Tunneled { halves: (Box::new(recv), Box::new(send)), key, listen })
@@ -187,10 +188,11 @@ impl TunnelServer {
         metrics::gauge!("aspen_tunnels").decrement(1);
     }
 
-    /// Sends periodic status reports to the client on the stream `reports`, until a write fails. The client takes the end of
-    /// that stream as a signal to switch to another member.
+    /// Sends periodic status reports to the client on the stream `reports`, until a write fails. The client
+    /// takes the end of that stream as a signal to switch to another member.
     async fn report(&self, connection: &Connection, mut reports: SendStream, service: &Services) {
-        // Give the reports priority over the tunneled data, so that a busy tunnel does not look dead to the client.
+        // Give the reports priority over the tunneled data, so that a busy tunnel does not look dead to the
+        // client.
         reports.set_priority(1).ok();
         let mut reported = None;
         loop {

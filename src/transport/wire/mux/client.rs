@@ -1,14 +1,15 @@
 //! The sending end of a stream of requests. It batches the requests that many tasks send to one node.
 //!
-//! Requests that are queued while a message is being sent go into the next message, and answers are batched in the same way. So
-//! under load, one packet carries the requests of many clients. Each request has a number, which its answer repeats.
+//! Requests that are queued while a message is being sent go into the next message, and answers are batched
+//! in the same way. So under load, one packet carries the requests of many clients. Each request has a
+//! number, which its answer repeats.
 //!
 //! # Invariants
 //!
-//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests. Only its last request may take its size beyond
-//!   `FORWARD_BATCH_MAX_BYTES`.
-//! - A request is reported as undelivered (`ForwardError::Unreachable`) only if it was never written to the stream. Any other
-//!   request without an answer may have been delivered.
+//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests. Only its last request may take its size
+//!   beyond `FORWARD_BATCH_MAX_BYTES`.
+//! - A request is reported as undelivered (`ForwardError::Unreachable`) only if it was never written to the
+//!   stream. Any other request without an answer may have been delivered.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -24,8 +25,8 @@ use tokio::time::Instant;
 use super::{FORWARD_BATCH_MAX_BYTES, FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 use crate::wire::frame::send_message;
 
-/// A handle through which many tasks send requests to one node over a shared stream. The stream stays open until its connection
-/// ends, or until the last clone of the handle is dropped.
+/// A handle through which many tasks send requests to one node over a shared stream. The stream stays open
+/// until its connection ends, or until the last clone of the handle is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestStream<Q, A> {
     node_id: NodeId,
@@ -39,11 +40,11 @@ struct Queued<Q, A> {
 }
 
 impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
-    /// Spawns a task that sends requests to `node_id`, and returns a handle to it. The future `opened` yields the stream to send
-    /// on. Requests can be queued before that stream is open.
+    /// Spawns a task that sends requests to `node_id`, and returns a handle to it. The future `opened` yields
+    /// the stream to send on. Requests can be queued before that stream is open.
     ///
-    /// While the stream is blocked, requests stay in memory even if their callers have given up. At most twice
-    /// `queued_max_count` requests are held in this way.
+    /// While the stream is blocked, requests stay in memory even if their callers have given up. At most
+    /// twice `queued_max_count` requests are held in this way.
     pub(crate) fn open(
         node_id: NodeId,
         queued_max_count: usize,
@@ -91,8 +92,8 @@ impl<A> Waiting<A> {
     }
 }
 
-/// Sends the queued requests and delivers their answers until the connection ends. Then returns an error to each caller that
-/// still waits.
+/// Sends the queued requests and delivers their answers until the connection ends. Then returns an error to
+/// each caller that still waits.
 async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     node_id: NodeId,
     opened: impl Future<Output = Result<(SendStream, RecvStream), String>>,
@@ -117,8 +118,8 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     }
 }
 
-/// Sends the queued requests in batches as they arrive, and returns why it stopped. Requests that it has taken from the queue
-/// but not sent stay in `taken`.
+/// Sends the queued requests in batches as they arrive, and returns why it stopped. Requests that it has
+/// taken from the queue but not sent stay in `taken`.
 async fn send_all<Q: RpcMessage + Payload, A>(
     queue: &mut mpsc::Receiver<Queued<Q, A>>,
     taken: &mut Vec<Queued<Q, A>>,
@@ -128,7 +129,8 @@ async fn send_all<Q: RpcMessage + Payload, A>(
     let mut number = 0;
     while queue.recv_many(taken, FORWARD_BATCH_MAX_COUNT).await > 0 {
         loop {
-            // Drop the requests whose callers have given up, for example while the previous message was being sent.
+            // Drop the requests whose callers have given up, for example while the previous message was being
+            // sent.
             taken.retain(|queued| !queued.answer.is_closed());
             if taken.is_empty() {
                 break;

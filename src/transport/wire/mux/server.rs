@@ -1,11 +1,12 @@
-//! The answering end of a stream of requests. It runs the requests concurrently, and sends their answers in batches.
+//! The answering end of a stream of requests. It runs the requests concurrently, and sends their answers in
+//! batches.
 //!
 //! # Invariants
 //!
-//! - A stream's in-flight requests are limited in number and in total size. While either limit is reached, no further message is
-//!   read. So only the requests of the last message can exceed a limit.
-//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` answers. Only its last answer may take its payload beyond
-//!   `FORWARD_BATCH_MAX_BYTES`.
+//! - A stream's in-flight requests are limited in number and in total size. While either limit is reached, no
+//!   further message is read. So only the requests of the last message can exceed a limit.
+//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` answers. Only its last answer may take its payload
+//!   beyond `FORWARD_BATCH_MAX_BYTES`.
 //! - If the peer does not accept a message within `WIRE_ANSWER_TIMEOUT_MS`, the stream is abandoned.
 
 use std::pin::pin;
@@ -23,11 +24,12 @@ use crate::wire::frame::{StreamError, WIRE_ANSWER_TIMEOUT_MS};
 
 const TIMEOUT: Duration = Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS);
 
-/// The estimated memory that an in-flight request uses in addition to its payload. It counts toward the size limit on in-flight
-/// requests.
+/// The estimated memory that an in-flight request uses in addition to its payload. It counts toward the size
+/// limit on in-flight requests.
 const REQUEST_OVERHEAD_BYTES: usize = 2 * 1024;
 
-/// Runs the requests of a stream concurrently and sends their answers, until the stream has ended and all are answered.
+/// Runs the requests of a stream concurrently and sends their answers, until the stream has ended and all are
+/// answered.
 pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output = A>>(
     messages: impl Stream<Item = Numbered<Q>>,
     answers: mpsc::Sender<Numbered<A>>,
@@ -64,8 +66,8 @@ pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output 
                     bytes += next.1.payload_bytes();
                     batch.push(next);
                 }
-                // This send needs a timeout. While it is blocked, the in-flight requests are not polled, so they keep holding
-                // their resources.
+                // This send needs a timeout. While it is blocked, the in-flight requests are not polled, so
+                // they keep holding their resources.
                 let sent = tokio::time::timeout(TIMEOUT, answers.send(Numbered(batch))).await;
                 let sent = sent.map_err(|_| StreamError::NotTaken(WIRE_ANSWER_TIMEOUT_MS))?;
                 sent.map_err(|error| StreamError::Send(error.to_string()))?;

@@ -38,7 +38,8 @@ async fn redeem(node: &Node, key: &SecretKey, ticket: &str) -> Result<NodeId, Cl
     answer.map(|welcomed| welcomed.node_id)
 }
 
-/// The login tokens that the holder of a copy of a stopped member's data directory can compute for these users.
+/// The login tokens that the holder of a copy of a stopped member's data directory can compute for these
+/// users.
 fn tokens_from_disk(dir: &Path, names: [&str; 2]) -> [String; 2] {
     let copy = tempfile::tempdir().unwrap();
     assert!(Command::new("cp").arg("-a").arg(dir.join(".")).arg(copy.path()).status().unwrap().success());

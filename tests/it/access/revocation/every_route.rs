@@ -1,6 +1,7 @@
 //! Every route of both APIs, on a member that has not applied a revocation.
 //!
-//! The routes come from the node itself, so a new one is tested without an edit here. The lists name the exceptions.
+//! The routes come from the node itself, so a new one is tested without an edit here. The lists name the
+//! exceptions.
 
 use std::io::{BufRead, BufReader, Write};
 
@@ -16,7 +17,8 @@ use crate::support::grpc_call;
 use crate::support::http::{connect, request};
 use crate::support::node::Node;
 
-/// Probes and metrics never wait for the leader. They refuse a sender once the member knows of the revocation.
+/// Probes and metrics never wait for the leader. They refuse a sender once the member knows of the
+/// revocation.
 const PROBES: [&str; 4] = ["/health", "/activity", "/metrics", "/iroh-metrics"];
 
 /// What a user without any role may call, beside the probes.
@@ -46,7 +48,8 @@ const FOR_EVERY_USER: [&str; 23] = [
     "GRPC /etcdserverpb.Watch/Watch",
 ];
 
-/// Each route that takes a token, as a method and a path. Another test compares the OpenAPI description with the router.
+/// Each route that takes a token, as a method and a path. Another test compares the OpenAPI description with
+/// the router.
 fn routes(node: &Node) -> Vec<String> {
     let mut routes = Vec::new();
     for (path, operations) in node.get("/openapi.json").ok()["paths"].as_object().unwrap() {

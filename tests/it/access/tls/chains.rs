@@ -44,7 +44,8 @@ const fn only_newer_etcd(aspen: Accepted) -> Expected {
     Expected { aspen, etcd: None }
 }
 
-/// The certificate that a row changes. The first three form one chain, and the last is self-signed and listed.
+/// The certificate that a row changes. The first three form one chain, and the last is self-signed and
+/// listed.
 const POSITIONS: [&str; 4] = ["leaf", "intermediate", "listed-ca", "listed-leaf"];
 
 /// A name, a change to one certificate, and the result in each of the [`POSITIONS`].
@@ -56,7 +57,8 @@ const POLICIES: &[u64] = &[2, 5, 29, 32];
 const INHIBIT_ANY_POLICY: &[u64] = &[2, 5, 29, 54];
 const UNKNOWN: &[u64] = &[1, 2, 3, 4];
 
-// Name constraints in DER: the URIs of example.com and of example.org, the subject `CN=x`, and the registered ID 1.2.3.
+// Name constraints in DER: the URIs of example.com and of example.org, the subject `CN=x`, and the registered
+// ID 1.2.3.
 const OWN_URIS: &str = "3011a00f300d860b6578616d706c652e636f6d";
 const OTHER_URIS: &str = "3011a00f300d860b6578616d706c652e6f7267";
 const SUBJECT: &str = "3014a0123010a40e300c310a300806035504030c0178";
@@ -184,7 +186,8 @@ fn write_changed(dir: &Path, name: &str, change: fn(&mut CertificateParams), pos
     }
 }
 
-/// The CA has one key and three certificates: an `expired` one, a `renewed` one, and a `cross`-signed one from `other`.
+/// The CA has one key and three certificates: an `expired` one, a `renewed` one, and a `cross`-signed one
+/// from `other`.
 fn write_renewed(dir: &Path, name: &str, shown: &[&str], listed: &[&str]) {
     let (params, ca_key, key) = (ca(name, "root"), new_key(), new_key());
     let other = CertifiedIssuer::self_signed(ca(name, "other root"), new_key()).unwrap();
@@ -208,8 +211,8 @@ fn write_renewed(dir: &Path, name: &str, shown: &[&str], listed: &[&str]) {
     write(dir, name, &key, &pem(shown), &pem(listed));
 }
 
-/// Writes each chain to the file of its name, its key to `NAME.key`, and what its peer lists to `NAME.ca`. No two chains
-/// share a name of a CA, so one file may list them all.
+/// Writes each chain to the file of its name, its key to `NAME.key`, and what its peer lists to `NAME.ca`. No
+/// two chains share a name of a CA, so one file may list them all.
 pub fn write_all(dir: &Path) -> Vec<(String, Expected)> {
     let mut all = Vec::new();
     for Row(row, change, results) in ROWS {

@@ -19,7 +19,8 @@ use crate::support::{PATIENCE, programs, wait_until};
 
 const ETCDCTL_TIMEOUTS: &str = "--dial-timeout=30s --command-timeout=30s";
 
-/// Starts etcd and a node with the same files. They admit the clients of the CA that is returned, and of these files.
+/// Starts etcd and a node with the same files. They admit the clients of the CA that is returned, and of
+/// these files.
 fn start_both(etcd: &mut Etcd, further_cas: &[&str]) -> (Node, Authority) {
     let dir = etcd.dir.path().to_owned();
     let ca = Authority::new(&dir, "ca");
@@ -38,8 +39,8 @@ fn succeeds(server: SocketAddr, dir: &Path, name: &str, line: &str) -> bool {
     Command::new("etcdctl").args(line.split(' ')).current_dir(dir).output().unwrap().status.success()
 }
 
-/// Whether a program completes its handshake with a server that shows a chain. In its arguments, `URL` stands for that
-/// server and `FILE` for the chain's CA file, which also replaces the system's.
+/// Whether a program completes its handshake with a server that shows a chain. In its arguments, `URL` stands
+/// for that server and `FILE` for the chain's CA file, which also replaces the system's.
 fn trusts(dir: &Path, name: &str, program: &str, arguments: &str) -> bool {
     let (chain, key) = (read_certificates(&dir.join(name)), read_key(&dir.join(format!("{name}.key"))));
     let mut config = ServerConfig::builder_with_provider(provider())

@@ -16,7 +16,8 @@ use crate::support::node::{Node, free_tcp_port, free_udp_port};
 use crate::support::programs;
 use crate::support::wait_until;
 
-/// A node whose settings are in `aspen.toml`. Its certificate names `localhost`, but not the address on which it listens.
+/// A node whose settings are in `aspen.toml`. Its certificate names `localhost`, but not the address on which
+/// it listens.
 fn secured(dir: &Path, more: &str) -> Node {
     let authority = Authority::new(dir, "ca");
     signed(dir, &authority, "server", |params| {
@@ -95,7 +96,8 @@ fn the_token_stays_away_from_an_advertised_address_if_the_certificate_is_unreada
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     let other = secured(dir, "");
-    // The running node would accept the token. These settings describe a stopped node that advertises the other's port.
+    // The running node would accept the token. These settings describe a stopped node that advertises the
+    // other's port.
     let own = free_tcp_port();
     let settings = format!(
         "http_addr = '{own}'\ntls_cert = 'DIR/missing'\nhttp_token_file = 'DIR/token'\n\
@@ -154,7 +156,8 @@ fn the_commands_after_a_recovery_work_as_printed() {
     commands.iter().for_each(|command| succeeds(dir, &format!("ASPEN_CONFIG=aspen.toml {command}")));
 }
 
-/// Sends a ClientHello whose server name is an IP address, as some ordinary clients do, and waits for the reply.
+/// Sends a ClientHello whose server name is an IP address, as some ordinary clients do, and waits for the
+/// reply.
 fn greet_by_address(addr: SocketAddr) {
     // rustls sends no address as a name, so this name of the same length is replaced.
     const NAME: &str = "localhost";

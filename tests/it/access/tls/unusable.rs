@@ -18,7 +18,8 @@ fn name(params: &mut CertificateParams, hosts: &[&str]) {
     params.subject_alt_names = CertificateParams::new(hosts).unwrap().subject_alt_names;
 }
 
-/// Starts a node with a second, plain port. Also returns a function that gives the finding about its certificate.
+/// Starts a node with a second, plain port. Also returns a function that gives the finding about its
+/// certificate.
 fn start_with_doctor(dir: &Path, urls: &str) -> (Node, impl Fn() -> String) {
     let (plain, token) = (free_tcp_port(), dir.join("token"));
     write_secret(&token, TOKEN);

@@ -98,7 +98,8 @@ async fn fleet_keeps_spare_connections_and_logs_in_beside_a_flood() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_with_argon2_give_their_memory_back() {
-    // A node hashes two passwords at a time, each in 19 MiB. A hole for each of the 60 logins would take a gigabyte.
+    // A node hashes two passwords at a time, each in 19 MiB. A hole for each of the 60 logins would take a
+    // gigabyte.
     const GROWTH_MAX_MIB: u64 = growth_max_mib(2 * (19 << 20));
 
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! An HTTP/2 client that writes its frames by hand. Libraries send neither an invalid `:authority` nor exact bursts.
+//! An HTTP/2 client that writes its frames by hand. Libraries send neither an invalid `:authority` nor exact
+//! bursts.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! TLS handshakes do not take the thread on which Raft runs. The suite `fleet` tests a whole crowd on a cluster.
+//! TLS handshakes do not take the thread on which Raft runs. The suite `fleet` tests a whole crowd on a
+//! cluster.
 
 use aspen_client::tls::{Connector, TlsFiles};
 use futures::{StreamExt, stream};

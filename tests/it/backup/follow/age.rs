@@ -118,7 +118,8 @@ async fn pruning_needs_complete_listings_and_counts_only_intact_chains() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_chain_is_rarely_listed_but_a_lost_new_file_is_noticed() {
     let bucket = Bucket::start().await;
-    // Copies of the first file with changes make the chain long. They differ only in the bits of their witness.
+    // Copies of the first file with changes make the chain long. They differ only in the bits of their
+    // witness.
     let objects = bucket.store().objects.clone();
     let (name, content) = objects.iter().nth(1).unwrap();
     let (start, mark) = name.strip_suffix(".changes").unwrap().rsplit_once('.').unwrap();

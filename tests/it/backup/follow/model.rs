@@ -1,4 +1,5 @@
-//! Makes random writes through both APIs, and compares what a chain and the cluster's history say about them with a model.
+//! Makes random writes through both APIs, and compares what a chain and the cluster's history say about them
+//! with a model.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,8 @@ impl Model {
         }
     }
 
-    /// Applies a random put of Aspen's API to the model, and returns its JSON. So do the next two for any operation.
+    /// Applies a random put of Aspen's API to the model, and returns its JSON. So do the next two for any
+    /// operation.
     fn own_put(&mut self) -> Value {
         let (key, (value, lease)) = (self.key(), self.new_row());
         self.put(key, (value.clone(), lease));
@@ -144,14 +146,16 @@ impl Model {
         node.post("/leases", &json!({"ttl_s": 3600, "lease": self.lease})).ok();
     }
 
-    /// The keys that one of these revisions lacks although the revision before had them, as `--deleted` restores them.
+    /// The keys that one of these revisions lacks although the revision before had them, as `--deleted`
+    /// restores them.
     fn deleted_between(&self, start: usize, end: usize) -> State {
         let steps = self.states[start..=end].windows(2);
         let deleted = steps.flat_map(|step| step[0].iter().filter(|(key, _)| !step[1].contains_key(*key)));
         deleted.map(|(key, row)| (*key, self.states[start].get(key).unwrap_or(row).clone())).collect()
     }
 
-    /// Chooses the flags of an undo, and returns them with the state that it must leave, unless it must be refused.
+    /// Chooses the flags of an undo, and returns them with the state that it must leave, unless it must be
+    /// refused.
     fn undo(&mut self) -> (String, Option<State>) {
         let start = self.random.random_range(2..self.states.len());
         let end = (start + self.random.random_range(1..6)).min(self.states.len() - 1);

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::Store;
 use crate::support::wait_until;
 
-/// Returns the changes, each as `[key, old value, value]`, and the standard error. An unknown old value is `"?"`.
+/// Returns the changes, each as `[key, old value, value]`, and the standard error. An unknown old value is
+/// `"?"`.
 #[track_caller]
 fn changes(store: &Store, flags: &str) -> (Value, String) {
     let words = format!("--json history {flags}");

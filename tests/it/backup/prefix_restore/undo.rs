@@ -84,7 +84,8 @@ async fn write_after_the_comparison_stops_a_small_undo_and_is_kept_by_a_large_on
     ends(store.race(&undo, "POST /write", 1, |_| store.put("b=newest")), 0, &["conflict      b"]);
     assert_eq!(store.content().join(" "), "a=wrong b=newest");
 
-    // The node refuses the first write for its size, so the others come before the first and the second that it takes.
+    // The node refuses the first write for its size, so the others come before the first and the second that
+    // it takes.
     for (number, key) in [(2, "app/0000"), (3, "app/0299")] {
         store.json("del --all");
         let undo = format!("undo {}..{}", store.revision() + 1, store.fill(300));

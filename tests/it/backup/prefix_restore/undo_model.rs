@@ -1,7 +1,7 @@
 //! Mixes random transactions with random undos, and compares each undo with a model.
 //!
-//! The undos become part of the history, so later ones cover them too. Some are held before their write while another
-//! client writes. Meanwhile, two holders take and release a lock.
+//! The undos become part of the history, so later ones cover them too. Some are held before their write while
+//! another client writes. Meanwhile, two holders take and release a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::support::wait_until;
 
 const LOCK: &str = "a/lock";
 
-/// The leases of the clients that take the lock. They never end, so a released lock could come back with its lease.
+/// The leases of the clients that take the lock. They never end, so a released lock could come back with its
+/// lease.
 const HOLDERS: [u64; 2] = [1_001, 1_002];
 
 /// They are few, so that a transaction often changes one of them several times. So are the values.

@@ -1,4 +1,5 @@
-//! Commands that run for long, while their cluster is recovered, replaced or rolled back, or their member lags.
+//! Commands that run for long, while their cluster is recovered, replaced or rolled back, or their member
+//! lags.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +16,8 @@ use crate::support::tunnel::Tunnel;
 
 const SYNC: [&str; 7] = ["watch", "key", "--sync", "--", "sh", "-c", "echo $ASPEN_EVENT $ASPEN_VALUE"];
 
-/// Starts one command of each kind, and waits until all are at work. The key `key` must have the value `before`.
+/// Starts one command of each kind, and waits until all are at work. The key `key` must have the value
+/// `before`.
 fn start_commands(node: &Node, addresses: &[SocketAddr], ttl: &str) -> Vec<Running> {
     let chains = node.dir.with_extension("chains");
     fs::create_dir(&chains).unwrap();

@@ -1,4 +1,5 @@
-//! The OpenAPI description and the router have the same routes. `tests/e2e/openapi/run.sh` checks the schemas.
+//! The OpenAPI description and the router have the same routes. `tests/e2e/openapi/run.sh` checks the
+//! schemas.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -103,7 +103,8 @@ async fn old_members_that_have_only_the_recovered_nodes_relay_stop_and_are_repor
     eventually("the finding ends", async || !finds(recovered, "old_member_runs").await).await;
 }
 
-/// The old majority returns and elects no leader. One of them is wiped, and joins the recovered node past the other.
+/// The old majority returns and elects no leader. One of them is wiped, and joins the recovered node past the
+/// other.
 async fn stop_and_join(mut nodes: [Node; 3]) {
     nodes.iter_mut().for_each(Node::spawn);
     nodes.iter_mut().for_each(Node::await_ports);

@@ -1,4 +1,5 @@
-//! One client writes more than a narrow link carries within a request's deadline, and another uses the same member.
+//! One client writes more than a narrow link carries within a request's deadline, and another uses the same
+//! member.
 
 use aspen_model::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use serde_json::json;

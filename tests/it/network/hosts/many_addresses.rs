@@ -9,8 +9,8 @@ use crate::support::hosts::{Host, Hosts};
 use crate::support::node::Node;
 use crate::support::{eventually, wait_until};
 
-/// Gives a host 20 interfaces with 10 networks each, which lead nowhere and sort before its own address. `last` is the last
-/// byte of the addresses.
+/// Gives a host 20 interfaces with 10 networks each, which lead nowhere and sort before its own address.
+/// `last` is the last byte of the addresses.
 fn add_container_networks(host: &Host, last: u8) {
     let script = format!(
         "for n in $(seq 20); do
@@ -41,7 +41,8 @@ fn follows_routes(host: &Host) -> bool {
     groups.iter().any(|groups| u32::from_str_radix(groups, 16).unwrap() & RTMGRP_IPV4_ROUTE != 0)
 }
 
-/// Waits until the kernel drops datagrams that are sent to the host's node at its address in the second network.
+/// Waits until the kernel drops datagrams that are sent to the host's node at its address in the second
+/// network.
 fn await_second_network_dropped(host: &Host, node: &Node) {
     let port = node.iroh_addr().port();
     let socket = host.within(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
@@ -51,7 +52,8 @@ fn await_second_network_dropped(host: &Host, node: &Node) {
     });
 }
 
-/// Gives the first host a bridge and floating addresses. What the second sends to those or to its second network goes to `sink`.
+/// Gives the first host a bridge and floating addresses. What the second sends to those or to its second
+/// network goes to `sink`.
 fn add_hidden_addresses(hosts: &Hosts) {
     sh(
         &hosts[0],

@@ -13,8 +13,8 @@ use crate::support::hosts::{Host, Hosts};
 use crate::support::node::Node;
 use crate::support::{eventually, wait_until};
 
-/// A path in use that goes dead is noticed by its silence, which takes 3 s, and a dial that began over it takes as
-/// long to end; then there may be an election.
+/// A path in use that goes dead is noticed by its silence, which takes 3 s, and a dial that began over it
+/// takes as long to end; then there may be an election.
 const FOUND_AFTER_SILENCE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The addresses of a member, as a node knows them.

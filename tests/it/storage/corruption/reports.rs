@@ -1,6 +1,7 @@
 //! The full output of `verify`, `repair` and `recover`, compared with tests/snapshots/reports/.
 //!
-//! `ASPEN_WRITE_SNAPSHOTS=1` rewrites the snapshots. `ASPEN_BINARIES=DIR` takes the reports from another build.
+//! `ASPEN_WRITE_SNAPSHOTS=1` rewrites the snapshots. `ASPEN_BINARIES=DIR` takes the reports from another
+//! build.
 
 use std::fs;
 use std::io::Write;
@@ -52,8 +53,8 @@ impl Transcript {
     }
 }
 
-/// Unpacks the data directory of a release's only node, so that sizes, indexes and checksums are the same in every run.
-/// Its name has to be quoted in a shell.
+/// Unpacks the data directory of a release's only node, so that sizes, indexes and checksums are the same in
+/// every run. Its name has to be quoted in a shell.
 fn unpack(base: &Path, release: &str) -> PathBuf {
     let dir = base.canonicalize().unwrap().join("aspen data");
     fs::create_dir(&dir).unwrap();
@@ -118,7 +119,8 @@ fn the_repair_command_in_a_startup_error_works_in_another_directory() {
     assert_eq!(node.value("key").as_deref(), Some("value"));
 }
 
-/// Masks cluster IDs, and the numbers in lines about log entries: a cluster logs some entries at times of its own.
+/// Masks cluster IDs, and the numbers in lines about log entries: a cluster logs some entries at times of its
+/// own.
 fn masked(line: &str) -> String {
     let words = line.split(' ').map(|word| {
         let id = word.trim_end_matches([',', '.']);

@@ -29,8 +29,8 @@ impl Namespace {
         SWEEP.call_once(remove_leftovers);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("{PREFIX}{}-{number}-{name}", std::process::id());
-        // The first `ip netns add` also mounts the directory, which two at a time get wrong. The lock is on the test
-        // program's file, so that it holds between processes as well as between threads.
+        // The first `ip netns add` also mounts the directory, which two at a time get wrong. The lock is on
+        // the test program's file, so that it holds between processes as well as between threads.
         let program = std::env::current_exe().and_then(File::open).expect("the test program can be read");
         program.lock().expect("the test program can be locked");
         ip(&["netns", "add", &name])?;

@@ -108,7 +108,8 @@ impl Known {
                 let snapshot = self.nodes.get(node).and_then(|node| node.snapshot);
                 let (vote, purged) = (found.vote, found.purged);
                 let node = self.nodes.entry(*node).or_default();
-                // What it had flushed and has found again is on its disk, also before its new process has a view.
+                // What it had flushed and has found again is on its disk, also before its new process has a
+                // view.
                 let flushed = node.flushed.min(found.entries.last().map(|entry| entry.log_id.index));
                 *node = Node { log, purged, vote, snapshot, flushed, ..Node::default() };
             }

@@ -1,4 +1,5 @@
-//! Drives the state machine of [`aspen_membership::entry`] on a simulated machine, as `src/node/entry.rs` does on a real one.
+//! Drives the state machine of [`aspen_membership::entry`] on a simulated machine, as `src/node/entry.rs`
+//! does on a real one.
 //!
 //! It must never decide anything. It may end its process before any action that others can notice.
 
@@ -183,7 +184,8 @@ impl Driver {
         Ok(())
     }
 
-    /// The simulated disk has no flipped bits. The examination reads the intact files, and leaves out the one that counts as corrupt.
+    /// The simulated disk has no flipped bits. The examination reads the intact files, and leaves out the one
+    /// that counts as corrupt.
     async fn examine(&self) -> anyhow::Result<Examination> {
         let corruption = lock(&self.machine.state).corruption;
         let metadata = self.stored_metadata()?.context("only a data directory is examined")?;
@@ -267,7 +269,8 @@ impl Driver {
     }
 }
 
-/// Whether a crash before an action can leave a step half done. Each action that follows a write or a call is one of these.
+/// Whether a crash before an action can leave a step half done. Each action that follows a write or a call is
+/// one of these.
 fn is_noticeable(action: &Action) -> bool {
     match action {
         Action::Store(record) => *record != Record::NoMarkers,

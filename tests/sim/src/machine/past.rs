@@ -31,7 +31,8 @@ pub enum Past {
     RolledBack,
     /// It was rolled back, but a majority has gone on with it. It is never excluded.
     Outgrown,
-    /// It is intact, but a majority has gone on without its last writes. It may be diverged, but is never barred.
+    /// It is intact, but a majority has gone on without its last writes. It may be diverged, but is never
+    /// barred.
     Abandoned,
     /// It is a copy, or a fork that no member could prevent. The invariants do not see it.
     Stray,
@@ -57,8 +58,8 @@ impl Machine {
         Image(self.disk().after_power_cut())
     }
 
-    /// Its disk at the moment at which it won its last election. Only from there can a leader resume, because openraft refuses
-    /// to rebuild a leader whose log has entries of its own term.
+    /// Its disk at the moment at which it won its last election. Only from there can a leader resume, because
+    /// openraft refuses to rebuild a leader whose log has entries of its own term.
     pub fn take_image_of_election(&self) -> Image {
         lock(&self.state).elected.take().expect("the host was elected")
     }
@@ -81,8 +82,9 @@ impl Machine {
         self.set_past(past);
     }
 
-    /// Has its next process continue the one that wrote its disk, as after a snapshot with memory: it keeps the number of that
-    /// start, asks no member, and leads on. The disk must come from [`Self::take_image_of_election`].
+    /// Has its next process continue the one that wrote its disk, as after a snapshot with memory: it keeps
+    /// the number of that start, asks no member, and leads on. The disk must come from
+    /// [`Self::take_image_of_election`].
     pub fn resume_next(&self) {
         lock(&self.state).resumes = true;
     }
@@ -176,7 +178,8 @@ impl Machine {
         futures::join!(asking, guard.run(&wire, &*services.replica, Path::new(DATA_DIR)));
     }
 
-    /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node out.
+    /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node
+    /// out.
     pub(super) fn check_progress(&self, found: &DurablePosition) {
         if !self.is_observed() || matches!(lock(&self.state).past, Past::RolledBack | Past::Outgrown) {
             return;

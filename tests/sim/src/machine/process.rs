@@ -135,7 +135,8 @@ impl Machine {
         let Started { raft, consensus, read_quorum } =
             start::start(&self.raft_settings(id), peers, log, state).await?;
         if resumes {
-            // openraft has demoted the stored vote. A request with that vote makes the node lead on without an election.
+            // openraft has demoted the stored vote. A request with that vote makes the node lead on without
+            // an election.
             let vote = reached.vote.expect("the image is that of a leader");
             let response = raft.vote(VoteRequest::new(vote, log_reader.last())).await?;
             assert!(response.vote_granted, "a resumed leader takes its own vote back");

@@ -1,5 +1,5 @@
-//! Which nodes still reach each other while the network is partitioned: two groups, or a connected graph that lacks
-//! some of its links.
+//! Which nodes still reach each other while the network is partitioned: two groups, or a connected graph that
+//! lacks some of its links.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Carries the hellos, statements and calls of a node's [`Guard`], and has that check Raft's messages, as the transport does.
+//! Carries the hellos, statements and calls of a node's [`Guard`], and has that check Raft's messages, as the
+//! transport does.
 //!
 //! # Invariants
 //! Between nodes with guards, only a statement passes without a hello that both processes have accepted.
@@ -286,7 +287,8 @@ impl Network {
     }
 }
 
-/// A member can heal only into a fork that its guard has not found, so that injected bug hides the fork from the guards.
+/// A member can heal only into a fork that its guard has not found, so that injected bug hides the fork from
+/// the guards.
 fn goes_unnoticed(one: &Station, other: &Station) -> bool {
     planted::has(Bug::HealsIntoFork) && one.world.is_observed() != other.world.is_observed()
 }

@@ -1,4 +1,5 @@
-//! The calls on membership: the members' reports, those of the initial members, and the requests of machines that are not members.
+//! The calls on membership: the members' reports, those of the initial members, and the requests of machines
+//! that are not members.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Host names, and the calls of machines that find each other by them. All machines have the cluster's secret.
+//! Host names, and the calls of machines that find each other by them. All machines have the cluster's
+//! secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -32,7 +32,8 @@ type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 /// What a node answers, or why its Raft could not.
 type Answer<A> = Result<A, String>;
-/// A heartbeat, with the leader's view and the arrival of the previous one. A real follower keeps that time with its stream.
+/// A heartbeat, with the leader's view and the arrival of the previous one. A real follower keeps that time
+/// with its stream.
 type Beat = (AppendRequest, Option<(LeaderView, SystemTime)>);
 
 /// Makes clients of other nodes for one node's Raft.

@@ -111,7 +111,8 @@ pub struct Hellos {
     pub refused_by: BTreeSet<NodeId>,
     /// The members that do not admit it under its ID.
     pub(super) rejected_by: BTreeSet<NodeId>,
-    /// The machine and the process of each key whose hello the guard has accepted, while their connections are open.
+    /// The machine and the process of each key whose hello the guard has accepted, while their connections
+    /// are open.
     pub(super) accepted: BTreeMap<PublicKey, (Address, u64)>,
 }
 
@@ -179,7 +180,8 @@ impl Station {
         self.book.known().admitted(key)
     }
 
-    /// Whether a node is admitted although the log does not name it: it was declared, or a member has vouched for it.
+    /// Whether a node is admitted although the log does not name it: it was declared, or a member has vouched
+    /// for it.
     pub(super) fn has_declared(&self, id: NodeId) -> bool {
         let known = self.book.known();
         known.declaration(id).is_some()

@@ -47,7 +47,8 @@ impl Session {
     }
 }
 
-/// The sending end of one direction. If it is dropped without [`Self::finish`], what is on its way arrives or not.
+/// The sending end of one direction. If it is dropped without [`Self::finish`], what is on its way arrives or
+/// not.
 pub(super) struct WireSender {
     network: Network,
     way: (Address, Address),

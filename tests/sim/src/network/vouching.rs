@@ -18,8 +18,8 @@ use madsim::time::sleep;
 
 use super::{Address, Handlers, Lane, Network, Station};
 
-/// Pause between two checks for a missing voucher, or for a member that rejects this node, as in the transport. Shortened timeouts
-/// shorten it too.
+/// Pause between two checks for a missing voucher, or for a member that rejects this node, as in the
+/// transport. Shortened timeouts shorten it too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Network {

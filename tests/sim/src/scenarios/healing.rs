@@ -1,7 +1,8 @@
 //! The reconciler, with machines that lose their data and lists that change.
 //!
-//! A run has one or two incidents. Random faults accompany most of them, and leaders die while they change the membership.
-//! The [`rules`] hold throughout. After each incident, the voters must be exactly the machines that the operator wants.
+//! A run has one or two incidents. Random faults accompany most of them, and leaders die while they change
+//! the membership. The [`rules`] hold throughout. After each incident, the voters must be exactly the
+//! machines that the operator wants.
 
 mod fleet;
 mod incident;
@@ -121,7 +122,8 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
     .boxed()
 }
 
-/// Hosts that can go through these incidents. Those of a plain seed have the first such form, and the newest version.
+/// Hosts that can go through these incidents. Those of a plain seed have the first such form, and the newest
+/// version.
 fn fleet_for(run: &Run, incidents: &[Incident]) -> Fleet {
     let mut join_methods = JoinMethod::ALL.to_vec();
     join_methods

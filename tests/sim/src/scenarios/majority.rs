@@ -1,8 +1,9 @@
 //! Progress while faults last.
 //!
-//! Random faults accompany one [`Incident`], and all of them become permanent at its worst moment. Only a majority of the
-//! voters is healed, and it must serve without an operator. Then all machines are healed. Once the doctor calls the
-//! cluster safe, it must survive the loss of any voter. At the end, no membership change may be half done.
+//! Random faults accompany one [`Incident`], and all of them become permanent at its worst moment. Only a
+//! majority of the voters is healed, and it must serve without an operator. Then all machines are healed.
+//! Once the doctor calls the cluster safe, it must survive the loss of any voter. At the end, no membership
+//! change may be half done.
 
 mod doctor;
 mod incident;

@@ -1,5 +1,5 @@
-//! One partition after the other, of every shape: wherever a node still reaches a majority of the voters, writes
-//! go on soon.
+//! One partition after the other, of every shape: wherever a node still reaches a majority of the voters,
+//! writes go on soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -82,8 +82,9 @@ async fn writes_go_on(run: &Run, voters: &BTreeSet<NodeId>, partition: &Partitio
     if tokio::time::timeout(RESUME_TIMEOUT, written).await.is_ok() {
         return Ok(());
     }
-    // Nobody votes for a node whose log ends before its own. Entries that were on their way when the network was cut may
-    // be on nodes that reach no majority, and be missing on the only one that does: Raft has to wait there.
+    // Nobody votes for a node whose log ends before its own. Entries that were on their way when the network
+    // was cut may be on nodes that reach no majority, and be missing on the only one that does: Raft has to
+    // wait there.
     let ends = log_ends(run);
     let would_vote = |voter: &NodeId, candidate: &NodeId| ends.get(voter) <= ends.get(candidate);
     let may_win = |candidate: &NodeId| {

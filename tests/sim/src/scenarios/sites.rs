@@ -97,8 +97,8 @@ async fn write_takes_one_round_trip(run: &Run) -> Result<(), Violation> {
     Err(Violation::new("one round trip", what, format!("{bound:?}"), format!("{fastest:?}")))
 }
 
-/// One follower commits a write while the leader cannot hear it. The other confirms a read before it has flushed that
-/// write. Random faults rarely bring this about.
+/// One follower commits a write while the leader cannot hear it. The other confirms a read before it has
+/// flushed that write. Random faults rarely bring this about.
 async fn leader_reads_what_a_follower_acknowledged(run: &Run) -> Result<(), Violation> {
     const KEY: &str = "live/acknowledged";
     let (cluster, mut machines) = (&run.cluster, run.cluster.machines());

@@ -77,7 +77,8 @@ fn a_new_store_becomes_what_the_source_is_also_after_changes_and_a_purge() {
 
 #[test]
 fn a_store_that_had_writes_continues_the_revisions_only_if_its_clients_cannot_be_misled() {
-    // The keys that were written and deleted, whether the history was compacted, and the keys that get a new revision.
+    // The keys that were written and deleted, whether the history was compacted, and the keys that get a new
+    // revision.
     let cases: [(&[&str], bool, bool, &[&str]); 4] = [
         (&["other"], false, true, &[]),
         (&["x", "y", "z"], false, false, &[]),

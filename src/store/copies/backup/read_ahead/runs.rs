@@ -1,5 +1,6 @@
-//! Stores a backup's prefetched rows in a temporary file, which only this process reads. The rows are grouped into runs, each
-//! sorted by key. Each row is preceded by its rank (its key's position in the current batch of keys) and its length.
+//! Stores a backup's prefetched rows in a temporary file, which only this process reads. The rows are grouped
+//! into runs, each sorted by key. Each row is preceded by its rank (its key's position in the current batch
+//! of keys) and its length.
 
 use std::cmp::Reverse;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -13,8 +14,8 @@ use crate::copies::snapshot::growing::evict_behind;
 use crate::files::disk::DiskFile;
 use crate::mvcc::encoding::ChangeId;
 
-/// The longest row that is prefetched into the temporary file. The backup reads a longer row directly from the database, because
-/// reading such a row is sequential I/O anyway.
+/// The longest row that is prefetched into the temporary file. The backup reads a longer row directly from
+/// the database, because reading such a row is sequential I/O anyway.
 pub(super) const ROW_MAX_BYTES: usize = 64 * 1024;
 
 /// The most bytes in one read or write of the temporary file. Larger buffers are no faster.
@@ -26,7 +27,8 @@ pub(super) struct Runs {
     file: TemporaryFile,
     writer: Box<dyn Write + Send>,
     written_bytes: u64,
-    /// The change ID of the first row in the run that is being collected, or `None` if no run is being collected.
+    /// The change ID of the first row in the run that is being collected, or `None` if no run is being
+    /// collected.
     open_from: Option<ChangeId>,
     /// The rows of the newest run, while they are collected and until they are written to the file.
     rows: Vec<u8>,
@@ -39,8 +41,8 @@ struct Run {
     first: ChangeId,
     place: Range<u64>,
     reader: Option<BufReader<Section>>,
-    /// The rank (the key's position in the batch) of this run's next row. It is `Some` if the rank has been read from the file,
-    /// but the row itself has not.
+    /// The rank (the key's position in the batch) of this run's next row. It is `Some` if the rank has been
+    /// read from the file, but the row itself has not.
     next_rank: Option<u32>,
 }
 
@@ -65,8 +67,8 @@ impl Runs {
         self.ended.clear();
     }
 
-    /// Adds a row to the run that is being collected. Rows must be added in ascending order of `change`. `rank` is the position
-    /// of the row's key in the batch.
+    /// Adds a row to the run that is being collected. Rows must be added in ascending order of `change`.
+    /// `rank` is the position of the row's key in the batch.
     pub(super) fn push(&mut self, change: ChangeId, rank: u32, row: &[u8]) {
         assert!(!self.is_writing(), "a run is written before the next one begins");
         if row.len() > ROW_MAX_BYTES {
@@ -85,7 +87,8 @@ impl Runs {
         self.rows.len() + size_of_val(self.index.as_slice())
     }
 
-    /// Ends the run that is being collected, and sorts its rows into key order, in which [`Self::write_step`] writes them.
+    /// Ends the run that is being collected, and sorts its rows into key order, in which [`Self::write_step`]
+    /// writes them.
     pub(super) fn end_run(&mut self) {
         let Some(first) = self.open_from.take() else { return };
         self.index.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
@@ -97,8 +100,8 @@ impl Runs {
         self.open_from.is_none() && !self.index.is_empty()
     }
 
-    /// Writes one buffer of the newest run's rows to the file. Writing a whole run at once could take so long that the backup's
-    /// receiver times out.
+    /// Writes one buffer of the newest run's rows to the file. Writing a whole run at once could take so long
+    /// that the backup's receiver times out.
     pub(super) fn write_step(&mut self) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER_MAX_BYTES);
         while let Some((_, place)) =
@@ -115,8 +118,9 @@ impl Runs {
         Ok(())
     }
 
-    /// Reads the row that `change` wrote from the temporary file, or returns `None` if no run has it. `rank` is the position of
-    /// the row's key in the batch, and must grow from call to call. `memory_bytes` is divided among the runs' read buffers.
+    /// Reads the row that `change` wrote from the temporary file, or returns `None` if no run has it. `rank`
+    /// is the position of the row's key in the batch, and must grow from call to call. `memory_bytes` is
+    /// divided among the runs' read buffers.
     pub(super) fn take(
         &mut self,
         change: ChangeId,
@@ -156,8 +160,8 @@ fn read_number(reader: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// Reads a byte range of the temporary file. It evicts what it has read from the page cache, so that those bytes do not displace
-/// the state's pages.
+/// Reads a byte range of the temporary file. It evicts what it has read from the page cache, so that those
+/// bytes do not displace the state's pages.
 struct Section {
     file: Arc<dyn DiskFile>,
     start: u64,

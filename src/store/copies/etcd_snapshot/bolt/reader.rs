@@ -1,9 +1,10 @@
-//! Walks the B+ trees of a bbolt database. The file is untrusted input, so every offset and length in it is checked.
+//! Walks the B+ trees of a bbolt database. The file is untrusted input, so every offset and length in it is
+//! checked.
 //!
 //! # Invariants
 //! - A walk keeps in memory only one row, and the element tables of the nodes on one path from the root.
-//! - A walk visits no more pages than the database has, and the rows of a leaf do not overlap. So its time is linear in the
-//!   file's length, even if the pages form a cycle.
+//! - A walk visits no more pages than the database has, and the rows of a leaf do not overlap. So its time is
+//!   linear in the file's length, even if the pages form a cycle.
 
 use std::io::{BufReader, Read, Seek};
 use std::ops::RangeInclusive;
@@ -26,7 +27,8 @@ const DEPTH_MAX_COUNT: usize = 48;
 /// The longest key, which is bbolt's own limit.
 const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 
-/// The longest value that is read from etcd's database. It is above Aspen's own limit on values, for two reasons:
+/// The longest value that is read from etcd's database. It is above Aspen's own limit on values, for two
+/// reasons:
 ///
 /// - A value that is too large for Aspen can still be read, so the error can name its key.
 /// - If etcd has since deleted such a value, it does not prevent the restore.
@@ -59,8 +61,8 @@ struct Level {
     elements: Bytes,
     /// The offset of the first of `elements` in the file.
     offset: u64,
-    /// The file offsets of the part of this node that follows all keys and values visited so far. The next row must lie within
-    /// this range, so that rows cannot overlap.
+    /// The file offsets of the part of this node that follows all keys and values visited so far. The next
+    /// row must lie within this range, so that rows cannot overlap.
     unused: std::ops::Range<u64>,
 }
 
@@ -86,8 +88,8 @@ pub(crate) struct Database<R> {
 }
 
 impl<R: Read + Seek> Database<R> {
-    /// Opens the bbolt database in `file`, which is `length` bytes long. It reads both meta pages, and uses the second only if
-    /// that is valid and newer.
+    /// Opens the bbolt database in `file`, which is `length` bytes long. It reads both meta pages, and uses
+    /// the second only if that is valid and newer.
     pub(crate) fn open(mut file: R, length: u64) -> Result<Self, ReadError> {
         let mut meta_at = |offset: u64| {
             let mut page = [0; Meta::BYTES];
@@ -108,7 +110,8 @@ impl<R: Read + Seek> Database<R> {
         Ok(Self { file: BufReader::new(file), position: 0, meta: second.filter(is_newer).unwrap_or(first) })
     }
 
-    /// The database's length according to its meta page. The caller compares this with the file's real length before it reads further.
+    /// The database's length according to its meta page. The caller compares this with the file's real length
+    /// before it reads further.
     pub(crate) fn bytes(&self) -> u64 {
         self.meta.database_bytes()
     }

@@ -1,8 +1,8 @@
 //! Writes a bbolt database from sorted rows, sequentially from its first page to its last.
 //!
-//! Child nodes are written before their parents, so the meta pages at the start of the file depend on all later pages. The
-//! caller gets the [`Meta`] only at the end. A caller that cannot seek back to the start must write the same rows twice, the
-//! first time only to get the meta pages.
+//! Child nodes are written before their parents, so the meta pages at the start of the file depend on all
+//! later pages. The caller gets the [`Meta`] only at the end. A caller that cannot seek back to the start
+//! must write the same rows twice, the first time only to get the meta pages.
 //!
 //! # Invariants
 //!
@@ -15,12 +15,12 @@ use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEADER_BYTES, Header, LEAF, META_PAGES_COUNT, Meta,
 };
 
-/// The most pages that a leaf takes, unless it holds a single row that needs more. With one-page leaves, a row of just over half
-/// a page would waste the rest of that page.
+/// The most pages that a leaf takes, unless it holds a single row that needs more. With one-page leaves, a
+/// row of just over half a page would waste the rest of that page.
 const LEAF_PAGES_COUNT: usize = 4;
 
-/// Estimated bytes per child in a branch page: the child's fixed-size element header, plus one key from etcd's `key` bucket.
-/// Determines how many children a branch gets.
+/// Estimated bytes per child in a branch page: the child's fixed-size element header, plus one key from
+/// etcd's `key` bucket. Determines how many children a branch gets.
 const CHILD_BYTES: usize = 40;
 
 /// A child of a branch: its first key, and its page.
@@ -29,7 +29,8 @@ type Child = (Vec<u8>, u64);
 /// The elements of a node that is not written yet.
 #[derive(Default)]
 struct Node {
-    /// For each element: its flags (in a leaf) or its child's page (in a branch), its key's length, and its value's length.
+    /// For each element: its flags (in a leaf) or its child's page (in a branch), its key's length, and its
+    /// value's length.
     elements: Vec<(u64, usize, usize)>,
     data: Vec<u8>,
 }
@@ -89,8 +90,8 @@ impl<W: Write> Database<W> {
         Ok(())
     }
 
-    /// Completes the database by writing the tree that lists all buckets, and an empty free-page list. Returns the `Meta` for
-    /// the database's first pages.
+    /// Completes the database by writing the tree that lists all buckets, and an empty free-page list.
+    /// Returns the `Meta` for the database's first pages.
     pub(crate) fn finish(mut self) -> io::Result<Meta> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort_unstable();
@@ -127,7 +128,8 @@ impl<W: Write> Database<W> {
 impl Meta {
     /// Writes the meta pages, which are the first pages of a database.
     pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {
-        // bbolt stores the meta page of transaction N on page N % 2, so each page gets its own number as its transaction ID.
+        // bbolt stores the meta page of transaction N on page N % 2, so each page gets its own number as its
+        // transaction ID.
         (0..META_PAGES_COUNT)
             .try_for_each(|page| out.write_all(&Self { transaction: page, ..self }.encode(page)))
     }
@@ -197,8 +199,8 @@ impl<'d, W: Write> Tree<'d, W> {
         let orphans = &mut self.orphans[level];
         let fanout = self.database.page_bytes as usize / CHILD_BYTES;
         orphans.push(child);
-        // Write a full branch only if at least two nodes are left over, so that the last branch of this level also gets at least
-        // two children.
+        // Write a full branch only if at least two nodes are left over, so that the last branch of this level
+        // also gets at least two children.
         if orphans.len() < fanout + 2 {
             return Ok(());
         }

@@ -44,7 +44,8 @@ impl StorageBackend for Recording {
     }
 }
 
-/// The checksums from the header of a database with every kind of page, and the pages in the order in which redb reads them.
+/// The checksums from the header of a database with every kind of page, and the pages in the order in which
+/// redb reads them.
 fn read_database() -> (PageChecksums, Pages) {
     let file = Recording::default();
     let database = Builder::new().create_with_backend(file.clone()).unwrap();

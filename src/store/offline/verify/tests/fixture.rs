@@ -1,7 +1,7 @@
 //! A data directory of format 1, as the build that fixed the format wrote it, opens and says the same.
 //!
-//! Once a version is released, `tests/fixtures/data-dir-v1` must never be written again: it stands for stores that are
-//! out there. A new format gets a directory of its own, written by
+//! Once a version is released, `tests/fixtures/data-dir-v1` must never be written again: it stands for stores
+//! that are out there. A new format gets a directory of its own, written by
 //!
 //! ```text
 //! ASPEN_WRITE_FIXTURE=$PWD/tests/fixtures/data-dir-v2 cargo test --package aspen-store fixture

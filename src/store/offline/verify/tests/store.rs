@@ -222,7 +222,8 @@ impl Open {
 impl Store {
     /// A store with everything in it. Each process writes it once, and then copies it.
     pub(crate) fn written(closed: Closed) -> Self {
-        // Templates stay in memory. A static is never dropped, so each test process would leave a directory behind.
+        // Templates stay in memory. A static is never dropped, so each test process would leave a directory
+        // behind.
         static TEMPLATES: [std::sync::OnceLock<(PathBuf, Vec<StoredFile>)>; 2] =
             [const { std::sync::OnceLock::new() }; 2];
         let (original, files) = TEMPLATES[closed as usize].get_or_init(|| {

@@ -30,7 +30,8 @@ fn rare_loss_slows_a_path_down_only_on_one_network() {
 
 const ROUND_TRIP: Duration = Duration::from_millis(80);
 
-/// Keeps the first estimate that a connection passes to its controller, because noq has no public constructor for one.
+/// Keeps the first estimate that a connection passes to its controller, because noq has no public constructor
+/// for one.
 #[derive(Clone, Debug, Default)]
 struct FirstEstimate(Arc<OnceLock<RttEstimator>>);
 

@@ -33,8 +33,9 @@ fn addr_of(gate: &DialGate) -> EndpointAddr {
     EndpointAddr::new(gate.iroh.id()).with_ip_addr(gate.iroh.bound_sockets()[0])
 }
 
-/// Makes iroh learn many addresses of `peer`, and makes the gate count the peer as long lost. Returns the sockets at
-/// those addresses, and a connection to another endpoint, without which the gate would count itself as cut off.
+/// Makes iroh learn many addresses of `peer`, and makes the gate count the peer as long lost. Returns the
+/// sockets at those addresses, and a connection to another endpoint, without which the gate would count
+/// itself as cut off.
 async fn age(gate: &DialGate, peer: EndpointId) -> (Vec<UdpSocket>, Connection) {
     let sockets: Vec<_> = (0..2 * FREE_MAX_COUNT).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     let addrs = sockets.iter().map(|socket| TransportAddr::Ip(socket.local_addr().unwrap()));

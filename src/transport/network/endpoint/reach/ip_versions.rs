@@ -1,7 +1,7 @@
 //! Binds the UDP sockets on which peers reach this node. iroh needs one socket for each IP version.
 //!
-//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together. That lets the default address remain `0.0.0.0`,
-//! so that a node still listens on IPv4 if it is downgraded to release 0.1.2.
+//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together. That lets the default address
+//! remain `0.0.0.0`, so that a node still listens on IPv4 if it is downgraded to release 0.1.2.
 //!
 //! # Invariants
 //!
@@ -12,8 +12,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use iroh::endpoint::{BindOpts, Builder, InvalidSocketAddr};
 
-/// Adds the sockets for `addr` to `builder`. A wildcard gets an IPv4 socket, and an IPv6 socket if the machine has IPv6. Any
-/// other address gets one socket.
+/// Adds the sockets for `addr` to `builder`. A wildcard gets an IPv4 socket, and an IPv6 socket if the
+/// machine has IPv6. Any other address gets one socket.
 pub(super) fn bind(builder: Builder, addr: SocketAddr) -> Result<Builder, InvalidSocketAddr> {
     let (required, optional) = sockets(addr);
     let builder = builder.bind_addr(required)?;
@@ -32,8 +32,8 @@ pub(crate) fn warn_of_missing(addr: SocketAddr, bound: &[SocketAddr]) {
     }
 }
 
-/// Returns the addresses to bind for `addr`. The first must be bound for the node to start. The second is optional: for a
-/// wildcard on a machine with IPv6, it is the wildcard of the other IP version.
+/// Returns the addresses to bind for `addr`. The first must be bound for the node to start. The second is
+/// optional: for a wildcard on a machine with IPv6, it is the wildcard of the other IP version.
 fn sockets(addr: SocketAddr) -> (SocketAddr, Option<SocketAddr>) {
     if !addr.ip().is_unspecified() {
         return (addr, None);

@@ -23,8 +23,8 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, next_len, read_rest, write_message};
 use crate::wire::messages::{ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};
 
-/// A host name that is resolved repeatedly. If a DNS lookup times out, the next attempt waits for that same lookup, so a slow
-/// resolver occupies only one thread.
+/// A host name that is resolved repeatedly. If a DNS lookup times out, the next attempt waits for that same
+/// lookup, so a slow resolver occupies only one thread.
 pub struct PolledName {
     /// The host name to resolve.
     pub name: HostName,
@@ -66,8 +66,8 @@ impl Caller {
         public_key(&self.iroh.id())
     }
 
-    /// Finds the nodes that answer at the addresses of a host name. The list has at least one node, and may include this node.
-    /// Each node has only claimed its public key, and has not proved that it owns the key.
+    /// Finds the nodes that answer at the addresses of a host name. The list has at least one node, and may
+    /// include this node. Each node has only claimed its public key, and has not proved that it owns the key.
     ///
     /// # Errors
     ///
@@ -113,7 +113,8 @@ impl Caller {
         })
     }
 
-    /// Sends one request to `node`, and returns its answer. The answer must prove that `node` knows the cluster secret.
+    /// Sends one request to `node`, and returns its answer. The answer must prove that `node` knows the
+    /// cluster secret.
     ///
     /// # Errors
     ///

@@ -1,10 +1,12 @@
 //! The proofs by which a node shows that it knows the cluster secret.
 //!
-//! A proof is an HMAC-SHA-256 with the secret as its key. Its input is the sender's role (caller or callee) and 32 bytes from
-//! the connection's TLS exporter (RFC 8446, section 7.5). The exporter depends on the whole handshake, so a proof is valid on no
-//! other connection. The role keeps a callee from echoing the caller's proof as its own. The secret itself is never sent.
+//! A proof is an HMAC-SHA-256 with the secret as its key. Its input is the sender's role (caller or callee)
+//! and 32 bytes from the connection's TLS exporter (RFC 8446, section 7.5). The exporter depends on the whole
+//! handshake, so a proof is valid on no other connection. The role keeps a callee from echoing the caller's
+//! proof as its own. The secret itself is never sent.
 //!
-//! If the secret has two lines, the caller proves its first one. The callee accepts either, and proves the same line.
+//! If the secret has two lines, the caller proves its first one. The callee accepts either, and proves the
+//! same line.
 
 use aspen_access::cluster_secret::ClusterSecrets;
 use iroh::endpoint::{Connection, ConnectionState};
@@ -14,14 +16,16 @@ use subtle::ConstantTimeEq;
 /// The label that is passed to the TLS exporter to get the bytes that a proof covers. It must stay stable.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-aspen-cluster-secret";
 
-/// Which end of the connection computes a proof of the secret. The numbers are part of the proof, and must stay stable.
+/// Which end of the connection computes a proof of the secret. The numbers are part of the proof, and must
+/// stay stable.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Caller = 1,
     Callee = 2,
 }
 
-/// Keying material exported from one TLS connection, which only its two ends know. It ties a proof of the secret to that connection.
+/// Keying material exported from one TLS connection, which only its two ends know. It ties a proof of the
+/// secret to that connection.
 pub(super) struct Binding([u8; 32]);
 
 impl Binding {
@@ -29,7 +33,8 @@ impl Binding {
         Self::so_far(connection).expect("the handshake is complete, and TLS exports 32 bytes")
     }
 
-    /// Exports the TLS keying material of `connection`, or returns `None` if its handshake is not complete yet.
+    /// Exports the TLS keying material of `connection`, or returns `None` if its handshake is not complete
+    /// yet.
     pub(super) fn so_far(connection: &Connection<impl ConnectionState>) -> Option<Self> {
         let mut bytes = [0; 32];
         connection.export_keying_material(&mut bytes, EXPORTER_LABEL, &[]).ok().map(|()| Self(bytes))

@@ -1,4 +1,5 @@
-//! The server for calls by host name. It checks that the caller knows the cluster secret, and then answers its request.
+//! The server for calls by host name. It checks that the caller knows the cluster secret, and then answers
+//! its request.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ const SECRET_IS_MISSING: &str = "this node has no cluster secret";
 
 type Handler = Box<dyn Fn(PublicKey, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// Answers callers that have found this node by its host name, and that prove that they know the cluster secret.
+/// Answers callers that have found this node by its host name, and that prove that they know the cluster
+/// secret.
 pub struct NameServer {
     secret: ClusterSecrets,
     handler: Handler,
@@ -29,8 +31,8 @@ pub struct NameServer {
 }
 
 impl NameServer {
-    /// Creates the server. Once a caller has proved that it knows `secret`, `handler` is called with the caller's key and
-    /// request, and returns the answer.
+    /// Creates the server. Once a caller has proved that it knows `secret`, `handler` is called with the
+    /// caller's key and request, and returns the answer.
     pub fn new<F>(
         secret: ClusterSecrets,
         handler: impl Fn(PublicKey, Request) -> F + Send + Sync + 'static,
@@ -42,8 +44,9 @@ impl NameServer {
         Self { secret, handler, refusals: Mutex::default() }
     }
 
-    /// Serves one connection, and returns whether the caller proved that it knows the cluster secret. `slot` is the connection's
-    /// permit under the limit on concurrent handshakes. It is released as soon as the proof is verified.
+    /// Serves one connection, and returns whether the caller proved that it knows the cluster secret. `slot`
+    /// is the connection's permit under the limit on concurrent handshakes. It is released as soon as the
+    /// proof is verified.
     pub(crate) async fn serve<S>(&self, connection: &Connection, slot: S) -> bool {
         let Some((mut send, request)) = read_request(connection).await else {
             connection.close(VarInt::from_u32(0), b"no valid request");
@@ -71,8 +74,8 @@ impl NameServer {
         true
     }
 
-    /// Reads the caller's request without answering it, and returns whether it has a valid proof of the cluster secret. Returns
-    /// `None` if the caller sends no valid request.
+    /// Reads the caller's request without answering it, and returns whether it has a valid proof of the
+    /// cluster secret. Returns `None` if the caller sends no valid request.
     async fn is_proved_on(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {
         let (_send, mut recv) = connection.accept_bi().await.ok()?;
         let request: Proved<Request> = read_first_within(&mut recv, NAME_REQUEST_MAX_BYTES).await.ok()?;
@@ -85,8 +88,8 @@ pub(crate) fn refuse(connection: &Connection) {
     connection.close(VarInt::from_u32(NO_SECRET), SECRET_IS_MISSING.as_bytes());
 }
 
-/// Checks whether the caller knows the cluster secret, and returns `None` if it does. Otherwise returns the code and reason with
-/// which to close the connection. `server` is `None` if this node has no cluster secret.
+/// Checks whether the caller knows the cluster secret, and returns `None` if it does. Otherwise returns the
+/// code and reason with which to close the connection. `server` is `None` if this node has no cluster secret.
 pub(crate) async fn refusal(
     server: Option<&NameServer>,
     connection: &IncomingZeroRttConnection,

@@ -1,7 +1,7 @@
 //! Receives a snapshot. While it arrives, it is verified and its database is built.
 //!
-//! If a snapshot cannot be installed, Raft assumes that this node's disk has failed, and stops. So Raft must never get
-//! an unverified snapshot.
+//! If a snapshot cannot be installed, Raft assumes that this node's disk has failed, and stops. So Raft must
+//! never get an unverified snapshot.
 
 use std::io;
 use std::time::Duration;
@@ -22,15 +22,15 @@ use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, Snapshot
 use crate::wire::phrases::ARRIVED_CORRUPT;
 use crate::wire::raft::SnapshotReply;
 
-/// The disk space that receiving and installing a snapshot needs, as a multiple of the snapshot's size. It covers the snapshot's
-/// file and the database that is built from it.
+/// The disk space that receiving and installing a snapshot needs, as a multiple of the snapshot's size. It
+/// covers the snapshot's file and the database that is built from it.
 const DISK_BYTES_PER_SNAPSHOT_BYTE: u64 = 3;
 
 /// Receives a snapshot, has Raft install it, and answers the leader.
 pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: SnapshotRpcMessage) {
     let warn = |reason: &String| {
-        // Do not warn if the disk lacks space. The node already reports that as a finding of `aspen doctor`, and logs it only
-        // once, however often the leader retries.
+        // Do not warn if the disk lacks space. The node already reports that as a finding of `aspen doctor`,
+        // and logs it only once, however often the leader retries.
         if handlers.disk.refusal(std::time::Instant::now()).is_none() {
             tracing::warn!("a snapshot from the leader was not installed: {reason}");
         }
@@ -47,8 +47,9 @@ pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: S
         SnapshotRpcMessage::OfferGrowing(WithChannels {
             inner: OfferGrowing(header), tx, mut rx, ..
         }) => {
-            // If the announced upper limit does not fit on the disk, the finished snapshot may still fit. So drop the offer
-            // without a reply instead of refusing it. The leader then offers the snapshot again with its exact length.
+            // If the announced upper limit does not fit on the disk, the finished snapshot may still fit. So
+            // drop the offer without a reply instead of refusing it. The leader then offers the snapshot
+            // again with its exact length.
             if header.len > handlers.reader.spare_disk_bytes() / DISK_BYTES_PER_SNAPSHOT_BYTE {
                 return;
             }
@@ -73,8 +74,8 @@ async fn receive_all(
     install(handlers, Length::Exactly(header.len), header, chunks, incoming).await
 }
 
-/// Answers the offer of a snapshot: receives the part that this node lacks, and installs the snapshot. `checksum` is `None` if
-/// the leader is still writing the snapshot.
+/// Answers the offer of a snapshot: receives the part that this node lacks, and installs the snapshot.
+/// `checksum` is `None` if the leader is still writing the snapshot.
 async fn receive_rest(
     handlers: &Handlers,
     check: &mut LeaderCheck,
@@ -89,8 +90,8 @@ async fn receive_rest(
     let resumed = handlers.inbox.resume(header.meta.clone(), bytes, checksum);
     let mut incoming = match in_install_time(bytes, resumed).await? {
         Resumed::Partial(incoming) => incoming,
-        // The whole snapshot arrived in an earlier attempt, but this node's answer was lost. So verify and install the copy that
-        // is already here.
+        // The whole snapshot arrived in an earlier attempt, but this node's answer was lost. So verify and
+        // install the copy that is already here.
         Resumed::Complete(snapshot) => {
             let snapshot = Snapshot { meta: header.meta, snapshot };
             let intact = handlers.reader.check_snapshot(&snapshot).await;
@@ -113,7 +114,8 @@ async fn receive_rest(
     install(handlers, length, header, chunks, incoming).await
 }
 
-/// Fails if the disk lacks the space to receive and install a snapshot of `len` bytes. `received` of those bytes are already on disk.
+/// Fails if the disk lacks the space to receive and install a snapshot of `len` bytes. `received` of those
+/// bytes are already on disk.
 async fn ensure_disk_space(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
     let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
     handlers.disk.space_for_snapshot(needed).await.map_err(|no_space| {
@@ -151,8 +153,8 @@ async fn install(
     if let Err(reason) =
         receive_chunks(length, arriving(chunks), &mut incoming, |bytes| preparation.step(bytes)).await
     {
-        // Discard the partly built database before `incoming` is dropped. The next transfer starts as soon as `incoming` is
-        // gone, and needs that disk space.
+        // Discard the partly built database before `incoming` is dropped. The next transfer starts as soon as
+        // `incoming` is gone, and needs that disk space.
         preparation.end().await;
         return Err(reason);
     }
@@ -168,15 +170,16 @@ async fn install(
     installed
 }
 
-/// Has Raft install a snapshot from the leader with this `vote`. Once the installed data is on disk, returns this node's current
-/// Raft vote, which is the answer to the leader.
+/// Has Raft install a snapshot from the leader with this `vote`. Once the installed data is on disk, returns
+/// this node's current Raft vote, which is the answer to the leader.
 async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> SnapshotReply {
     let response = handlers.raft.install_full_snapshot(vote, snapshot).await;
     response.map(|SnapshotResponse { vote }| vote).map_err(|error| error.to_string())
 }
 
-/// Writes the arriving `chunks` of a snapshot to `incoming`, and fails if their total does not match `length`. After every
-/// `RECEIVE_STEP_BYTES`, calls `build` with the number of bytes received so far. The sender waits while `build` runs.
+/// Writes the arriving `chunks` of a snapshot to `incoming`, and fails if their total does not match
+/// `length`. After every `RECEIVE_STEP_BYTES`, calls `build` with the number of bytes received so far. The
+/// sender waits while `build` runs.
 pub(crate) async fn receive_chunks<F: Future<Output = io::Result<()>>>(
     length: Length,
     chunks: impl Stream<Item = Result<Bytes, String>>,

@@ -19,7 +19,8 @@ pub(super) enum Late {
     Added,
 }
 
-/// Swaps one host for a new one. The swap may be undone once it is complete, so that the old host returns with its data.
+/// Swaps one host for a new one. The swap may be undone once it is complete, so that the old host returns
+/// with its data.
 pub(super) async fn swap(fleet: &mut Fleet, late: Late) {
     let (before, mut early) = (fleet.declared.clone(), fleet.wanted());
     let (old, new) = (take_any(&mut fleet.declared), fleet.new_server());

@@ -230,7 +230,8 @@ fn roll_back(server: &Server, image: &Image, past: Past) {
     server.machine.crash_between_actions(chance::between(0, 3));
 }
 
-/// Waits until a host says that it holds writes which its cluster lacks. It must keep them, also once a file is corrupt.
+/// Waits until a host says that it holds writes which its cluster lacks. It must keep them, also once a file
+/// is corrupt.
 async fn wipe_diverged(server: &Server) {
     until(|| server.machine.decision() == Some(Decision::Diverged)).await;
     if chance::happens(0.5) {

@@ -13,7 +13,8 @@
 //! the voters survive      as many failures as those before the incident would, or as a shorter list does
 //! ```
 //!
-//! A step can be committed long after it was decided, so a condition counts if it has held at any time in the incident.
+//! A step can be committed long after it was decided, so a condition counts if it has held at any time in the
+//! incident.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

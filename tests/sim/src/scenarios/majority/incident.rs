@@ -16,7 +16,8 @@ use crate::network::CLIENTS;
 /// Longest wait for the moment to strike. Other faults may keep it from coming.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// An absence after which the leader has purged what a member needs, and writes it no snapshot until it answers.
+/// An absence after which the leader has purged what a member needs, and writes it no snapshot until it
+/// answers.
 const LONG_ABSENCE: Duration = Duration::from_secs(16);
 
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);

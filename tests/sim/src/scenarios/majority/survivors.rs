@@ -36,7 +36,8 @@ impl Survivors {
         survivors
     }
 
-    /// Heals further nodes if the voters have changed, so that the healed ones are a majority of each set in force.
+    /// Heals further nodes if the voters have changed, so that the healed ones are a majority of each set in
+    /// force.
     pub(super) async fn keep_majority(&mut self) -> Infallible {
         loop {
             let committed = self.cluster.settled().unwrap_or_default();

@@ -24,7 +24,8 @@ use crate::machine::{Corruption, Past};
 /// Time for which a machine is down when it reboots. The leader takes it for silent well before that.
 const REBOOT: Duration = Duration::from_secs(9);
 
-/// Copies of any members start beside their originals, which then reboot. The copies of an idle cluster are not behind.
+/// Copies of any members start beside their originals, which then reboot. The copies of an idle cluster are
+/// not behind.
 pub(super) async fn run_beside_originals(fleet: &Fleet, ledger: &Ledger) {
     let originals = &shuffled(fleet)[..chance::between(1, 3) as usize];
     sleep(TELLING).await;
@@ -53,7 +54,8 @@ pub(super) async fn run_beside_originals(fleet: &Fleet, ledger: &Ledger) {
     copies.iter().for_each(|copy| copy.stop());
 }
 
-/// Copies of a majority serve behind a firewall, which then opens. Either side may have the longer log or the later term.
+/// Copies of a majority serve behind a firewall, which then opens. Either side may have the longer log or the
+/// later term.
 pub(super) async fn run_drill(fleet: &Fleet, ledger: &Ledger) {
     let (network, originals) = (fleet.cluster.network(), shuffled(fleet));
     let copies = copies_of(fleet, &originals[..chance::one_of(&[2, 3, 3])]);
@@ -93,8 +95,8 @@ pub(super) async fn run_drill(fleet: &Fleet, ledger: &Ledger) {
     }
 }
 
-/// The copy of A is barred, and the copies of B and C serve behind a firewall, in a higher term than their originals. The barred copy
-/// meets those two, and still runs when the firewall opens.
+/// The copy of A is barred, and the copies of B and C serve behind a firewall, in a higher term than their
+/// originals. The barred copy meets those two, and still runs when the firewall opens.
 pub(super) async fn run_drill_with_barred_copy(fleet: &Fleet, ledger: &Ledger) {
     let (network, originals) = (fleet.cluster.network(), shuffled(fleet));
     sleep(TELLING).await;
@@ -129,7 +131,8 @@ pub(super) async fn run_drill_with_barred_copy(fleet: &Fleet, ledger: &Ledger) {
     barred.stop();
 }
 
-/// Copies of which the first has booted beside its original, and is marked as refused. The copy of an idle cluster is not behind.
+/// Copies of which the first has booted beside its original, and is marked as refused. The copy of an idle
+/// cluster is not behind.
 async fn copies_with_one_refused(
     fleet: &Fleet,
     ledger: &Ledger,

@@ -1,4 +1,5 @@
-//! Schedules in which several disks are put back or missing, and one in which a power cut looks like a rollback.
+//! Schedules in which several disks are put back or missing, and one in which a power cut looks like a
+//! rollback.
 
 use aspen_membership::lineage::findings::TOO_MANY_ROLLED_BACK;
 use aspen_membership::lineage::testimony::Stage;
@@ -20,7 +21,8 @@ pub(super) enum Quorum {
     NeedsRecovery,
 }
 
-/// B and C are put back to different moments. A keeps its disk, or has one that holds all acknowledged writes, and answers.
+/// B and C are put back to different moments. A keeps its disk, or has one that holds all acknowledged
+/// writes, and answers.
 pub(super) async fn roll_back_majority(fleet: &Fleet, ledger: &Ledger) -> Quorum {
     let ([a, b, c], mut images) = (shuffled(fleet), Vec::new());
     for server in [&b, &c] {
@@ -65,7 +67,8 @@ pub(super) async fn roll_back_majority(fleet: &Fleet, ledger: &Ledger) -> Quorum
     Quorum::NeedsRecovery
 }
 
-/// All machines boot without their volumes, and form an empty cluster. Then the volumes return, one after the other.
+/// All machines boot without their volumes, and form an empty cluster. Then the volumes return, one after the
+/// other.
 pub(super) async fn boot_without_volumes(fleet: &Fleet, ledger: &Ledger) {
     ledger.write(&fleet.declared[0], chance::between(1, 10)).await;
     let mut volumes = Vec::from_iter(fleet.declared.iter().map(|server| (server, server.unmount())));

@@ -1,4 +1,5 @@
-//! Schedules in which the disk of B is put back. A holds the writes that B forgets, and C lacks them if it was down.
+//! Schedules in which the disk of B is put back. A holds the writes that B forgets, and C lacks them if it
+//! was down.
 
 use std::time::Duration;
 
@@ -84,8 +85,9 @@ pub(super) async fn fail_witness(fleet: &Fleet, ledger: &Ledger) {
 /// The leader resumes from a snapshot with memory, while the others run.
 pub(super) async fn resume_leader(fleet: &Fleet, ledger: &Ledger) {
     sleep(TELLING).await;
-    // The first leader was elected before the cluster had a version that tells histories apart. It must not restart:
-    // its next hello would learn how far B has got, and that would bar B before any follower compares hashes.
+    // The first leader was elected before the cluster had a version that tells histories apart. It must not
+    // restart: its next hello would learn how far B has got, and that would bar B before any follower
+    // compares hashes.
     let first = fleet.leader().await;
     let mut b = first.clone();
     while b.key == first.key {
@@ -165,7 +167,8 @@ pub(super) async fn return_to_one_voter(fleet: &mut Fleet, ledger: &Ledger) {
     }
 }
 
-/// B is a sole voter again while the others are down, and its fork gets further than they are. Then A returns alone.
+/// B is a sole voter again while the others are down, and its fork gets further than they are. Then A returns
+/// alone.
 pub(super) async fn hide_a_fork(fleet: &mut Fleet, ledger: &Ledger) {
     let b = fleet.declared[0].clone();
     let image = b.machine.image();
@@ -207,7 +210,8 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
     if resumes {
         image = b.machine.take_image_of_election();
     }
-    // A can testify against B only if it has stored the start that B forgets, and only until it hears C and is outvoted.
+    // A can testify against B only if it has stored the start that B forgets, and only until it hears C and
+    // is outvoted.
     let testifies = !resumes && chance::happens(0.5);
     if testifies {
         cluster.world().count("late witnesses");
