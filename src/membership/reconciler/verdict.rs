@@ -315,7 +315,7 @@ fn check_verdict(view: &View, application: &Application, dossier: &Dossier, verd
     }
     match verdict {
         Verdict::Admit { .. } | Verdict::Answer(Decision::Admitted { .. }) => {
-            check_admission(view, application, dossier)
+            check_admission(view, application, dossier);
         }
         Verdict::Take(Step::Remove { old, .. }) => {
             debug_assert!(!dossier.has_diverged, "a diverged machine replaces no member");
