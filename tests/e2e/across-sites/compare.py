@@ -1,4 +1,4 @@
-"""Measures Aspen and etcd across three sites whose links are all alike."""
+"""Measures Aspen and etcd across three sites whose links are all alike. Clients use TLS and log in."""
 
 import argparse
 import contextlib
@@ -21,8 +21,9 @@ from pathlib import Path
 
 import members
 from host import Program, wait_for
-from members import Aspen, Etcd, Members, keeping_logs
+from members import Members, keeping_logs
 from scenario import print_logs, run
+from secured import Aspen, Etcd
 from testbed import Link, Site, Testbed
 
 KINDS = ("put", "get", "renew")

@@ -1,4 +1,4 @@
-"""A cluster of Aspen or of etcd with default settings, and one member at each site of a testbed."""
+"""A cluster with default settings, and one member at each site of a testbed."""
 
 import argparse
 import contextlib
@@ -9,9 +9,8 @@ from pathlib import Path
 from typing import Self
 
 from host import PATIENCE_S, Program, wait_for
-from routers import GATEWAY
 from stores import founder_command, write_settings
-from testbed import CLIENT_URL, Site
+from testbed import Site
 
 # Each question starts a process, and many clusters may run side by side.
 POLL_S = 0.5
@@ -93,30 +92,6 @@ class Aspen(Members):
             return False
 
         wait_for(f"site {site.number} to lead", leads, poll_s=POLL_S)
-
-
-class Etcd(Members):
-    """Its peers use TLS, and BBR if the kernel has it."""
-
-    name = "etcd"
-
-    def __init__(self, sites: list[Site], program: str):
-        super().__init__(sites)
-        self.program = program
-        for site in sites:
-            site.host.attempt(f"ip route change default via {GATEWAY} dev uplink onlink congctl bbr")
-
-    def command(self, site: Site) -> str:
-        urls = {other: f"https://{other.address}:2380" for other in self.sites}
-        cluster = ",".join(f"etcd{other.number}={url}" for other, url in urls.items())
-        return (
-            f"{self.program} --name etcd{site.number} --data-dir etcd{site.number} --initial-cluster {cluster}"
-            f" --listen-client-urls {CLIENT_URL} --advertise-client-urls {CLIENT_URL}"
-            f" --listen-peer-urls {urls[site]} --initial-advertise-peer-urls {urls[site]} --peer-auto-tls"
-        )
-
-    def uses_bbr(self) -> bool:
-        return all("bbr:" in site.host.run("ss --tcp --info sport 2380") for site in self.sites)
 
 
 def parser(script: str, description: str) -> argparse.ArgumentParser:

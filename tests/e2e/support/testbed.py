@@ -35,6 +35,8 @@ class Site:
     def __init__(self, number: int, host: Host, is_behind_nat: bool):
         self.number, self.host, self.edge = number, host, host
         self.address = self.own_address = f"203.0.113.{number}"
+        # How clients reach the site's member.
+        self.url, self.curl_flags, self.load_flags = CLIENT_URL, "", ""
         if is_behind_nat:
             self.edge, self.own_address = Host.new(), f"10.{number}.0.1"
             add_switch(self.edge, f"10.{number}.0.254")
@@ -45,7 +47,8 @@ class Site:
     def request(self, path: str, body: dict | None = None, timeout_s: float = 10) -> dict:
         """Asks the site's member. Returns an empty reply after any failure."""
         data = "" if body is None else "--header content-type:application/json --data @-"
-        done = self.host.attempt(f"curl -fsS --max-time {timeout_s} {data} {CLIENT_URL}{path}", json.dumps(body))
+        curl = f"curl -fsS --max-time {timeout_s} {self.curl_flags} {data} {self.url}{path}"
+        done = self.host.attempt(curl, json.dumps(body))
         return json.loads(done.stdout) if done.returncode == 0 else {}
 
     def status(self) -> dict:
@@ -62,7 +65,8 @@ class Site:
         return next((peer["path_type"] for peer in peers if peer["node_id"] == other.number), None)
 
     def load(self, name: str, arguments: str) -> Program:
-        return self.host.start(f"{name}{self.number}", f"site-load --prefix {name}{self.number}/ {arguments}")
+        flags = f"--endpoint {self.url} {self.load_flags} --prefix {name}{self.number}/"
+        return self.host.start(f"{name}{self.number}", f"site-load {flags} {arguments}")
 
 
 class Testbed:

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper};
+use etcd_client::{Certificate, Client, ConnectOptions, LeaseKeepAliveStream, LeaseKeeper, TlsOptions};
 use site_programs::values::Values;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, sleep, timeout, timeout_at};
@@ -24,6 +24,9 @@ const FILL_CLIENTS: usize = 64;
 struct Arguments {
     #[arg(long, default_value = "http://127.0.0.1:4600")]
     endpoint: String,
+    /// Use TLS with the file ca.pem in this directory, and log in as `app` with the file token as the password.
+    #[arg(long)]
+    credentials: Option<PathBuf>,
     /// The start of all keys.
     #[arg(long)]
     prefix: String,
@@ -34,6 +37,18 @@ struct Arguments {
     values: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
+}
+
+impl Arguments {
+    async fn connect(&self) -> anyhow::Result<Client> {
+        let mut options = ConnectOptions::new();
+        if let Some(dir) = &self.credentials {
+            let ca = Certificate::from_pem(std::fs::read(dir.join("ca.pem"))?);
+            let token = std::fs::read_to_string(dir.join("token"))?;
+            options = options.with_tls(TlsOptions::new().ca_certificate(ca)).with_user("app", token.trim());
+        }
+        Ok(Client::connect([&self.endpoint], Some(options)).await?)
+    }
 }
 
 #[derive(Subcommand)]
@@ -143,7 +158,7 @@ async fn repeat(
 async fn measure(arguments: &Arguments, values: &Values, load: Load) -> anyhow::Result<()> {
     let mut connections = Vec::new();
     for _ in 0..load.clients.div_ceil(CLIENTS_PER_CONNECTION) {
-        connections.push(Client::connect([&arguments.endpoint], None).await?);
+        connections.push(arguments.connect().await?);
     }
     let mut preparing = JoinSet::new();
     for (number, mut client) in connections.iter().cloned().cycle().take(load.clients).enumerate() {
@@ -182,7 +197,7 @@ async fn write(
     interval: Duration,
     limit: Duration,
 ) -> anyhow::Result<()> {
-    let client = Client::connect([&arguments.endpoint], None).await?;
+    let client = arguments.connect().await?;
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     for number in 0_usize.. {
@@ -206,7 +221,7 @@ async fn write(
 }
 
 async fn fill(arguments: &Arguments, values: &Values, count: usize) -> anyhow::Result<()> {
-    let client = Client::connect([&arguments.endpoint], None).await?;
+    let client = arguments.connect().await?;
     let mut running = JoinSet::new();
     for first in 0..FILL_CLIENTS {
         let (mut client, prefix, values) = (client.clone(), arguments.prefix.clone(), values.clone());
