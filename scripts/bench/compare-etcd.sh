@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Aspen and etcd under the same load, on this machine, in turn: three nodes of each on loopback, fsync on.
+# Aspen and etcd under the same load, on this machine, in turn: three nodes of each on loopback, with fsync, TLS and logins.
 #
 #   scripts/bench/compare-etcd.sh --quick             one short round, in about three minutes
 #   scripts/bench/compare-etcd.sh                     five rounds of all loads, in about fifty minutes
@@ -24,6 +24,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 source scripts/lib/testbed.sh
+source scripts/lib/compared-etcd.sh
 
 program=compare-etcd
 if [[ ${1:-} == --large-data || ${1:-} == --small-memory ]]; then
@@ -31,21 +32,12 @@ if [[ ${1:-} == --large-data || ${1:-} == --small-memory ]]; then
   shift
 fi
 
-if [[ -z ${ETCD:-} && $program != small-memory ]]; then
-  newest="$target/etcd-sid/usr/bin/etcd"
-  # It may need a newer C library than this system has.
-  if { [[ -x $newest ]] || unpack_debian sid "$target/etcd-sid" etcd-server >&2; } && "$newest" --version >/dev/null; then
-    ETCD="$newest"
-  else
-    echo "cannot get or run the etcd of Debian unstable; using the installed one" >&2
-  fi
-fi
-[[ $program == small-memory ]] || install_missing "${ETCD:-etcd}:etcd-server"
+[[ $program == small-memory ]] || find_etcd
 [[ $program != large-data ]] || install_missing etcdctl:etcd-client
 
 if [[ ${1:-} == --sites ]]; then
   prepare_testbed
-  TMPDIR="$(realpath "$target")" run_scenario tests/e2e/across-sites/compare.py --etcd "$(realpath "$(command -v "${ETCD:-etcd}")")" "${@:2}"
+  TMPDIR="$(realpath "$target")" run_scenario tests/e2e/across-sites/compare.py --etcd "$(realpath "$(command -v "$ETCD")")" "${@:2}"
   exit
 fi
 
@@ -67,8 +59,8 @@ if ! "${namespace[@]}" true; then
 fi
 command=("${namespace[@]}" "$TESTBED_BINARIES/$program" --aspen "$ASPEN_BINARIES" --data-dir "$target")
 case $program in
-  compare-etcd) command+=(--etcd "${ETCD:-etcd}" --commit "${build:-$(git describe --always --dirty)}") ;;
-  large-data) command+=(--etcd "${ETCD:-etcd}") ;;
+  compare-etcd) command+=(--etcd "$ETCD" --commit "${build:-$(git describe --always --dirty)}") ;;
+  large-data) command+=(--etcd "$ETCD") ;;
   small-memory)
     # With cgroup v2, the benchmark needs a control group of its own to create the members' groups in.
     if [[ -e /sys/fs/cgroup/cgroup.controllers && -d /run/systemd/system ]] && ((EUID == 0)); then

@@ -16,9 +16,11 @@ use crate::drive::{Timed, Until, drive};
 use crate::figure::{Figure, Figures};
 use crate::loads::kubernetes::{LISTED_OBJECTS, Objects};
 use crate::loads::leases::Step;
+use crate::loads::logins::{self, Credential};
 use crate::loads::small::{KEYS, Small, VALUE_BYTES};
 use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, STEADY_PUTS_IN_FLIGHT, Sizes, bulk, watchers};
 use crate::perf_stat::PerfStat;
+use crate::store::access::{Access, enable_passwords};
 use crate::store::{Nodes, until_ok};
 use crate::{callgrind, usage};
 
@@ -54,6 +56,9 @@ pub struct Bench {
     dir: PathBuf,
     sizes: Sizes,
     clients: Vec<Client>,
+    admin: Client,
+    /// A second connection to each node, for the requests beside a bulk writer. Its warm-up opens them.
+    other_clients: Vec<Client>,
     values: Values,
     has_small_keys: bool,
     created: Objects,
@@ -68,6 +73,8 @@ impl Bench {
     pub async fn new(nodes: Nodes, dir: &Path, sizes: Sizes, real: Option<Values>) -> anyhow::Result<Self> {
         Ok(Self {
             clients: nodes.connect().await?,
+            admin: nodes.accounts.admin.connect(&nodes.endpoints[0]).await?,
+            other_clients: Vec::new(),
             nodes,
             dir: dir.to_owned(),
             sizes,
@@ -106,6 +113,7 @@ impl Bench {
                 }
                 return Ok(());
             }
+            Load::Login(credential) => return self.prepare_logins(credential).await,
             Load::Idle
             | Load::Bulk(_)
             | Load::Event
@@ -120,6 +128,27 @@ impl Bench {
             Load::List => (&mut self.listed, LISTED_OBJECTS),
         };
         objects.create(&self.clients, wanted - objects.count()).await.map(drop)
+    }
+
+    /// Stores the key that new clients read, and logs in once at each node, so that all measured logins are repeated ones.
+    async fn prepare_logins(&mut self, credential: Credential) -> anyhow::Result<()> {
+        self.clients[0].put(logins::KEY, self.values.get(0), None).await?;
+        let Nodes { accounts, endpoints, .. } = &mut self.nodes;
+        if credential == Credential::Password && accounts.user.is_none() {
+            accounts.user = enable_passwords(&accounts.admin, &endpoints[0]).await?.user;
+        }
+        let access = self.access(credential)?;
+        for endpoint in &self.nodes.endpoints {
+            until_ok("a node accepts a login", || access.connect(endpoint)).await?;
+        }
+        Ok(())
+    }
+
+    fn access(&self, credential: Credential) -> anyhow::Result<&Access> {
+        match credential {
+            Credential::Token => Ok(&self.nodes.accounts.program),
+            Credential::Password => self.nodes.accounts.user.as_ref().context("the cluster has no user"),
+        }
     }
 
     /// Counts the instructions and allocations of a load. The nodes must run under [`callgrind::launcher`].
@@ -164,27 +193,31 @@ impl Bench {
         if load != Load::Event {
             self.watchers.clear();
         } else if self.watchers.is_empty() {
-            self.watchers = watchers::open(&self.nodes.endpoints).await?;
+            self.watchers = watchers::open(&self.nodes).await?;
         }
         Ok(())
     }
 
-    /// Runs a list or a bulk writer once without measuring it, because the first run also pays for memory and files that
+    /// Runs a list or the first bulk writer once without measuring it, because the first run also pays for memory and files that
     /// grow. Listed objects get an older version before that, as they have in a cluster that is in use.
     async fn warm_up(&mut self, load: Load) -> anyhow::Result<()> {
-        match load {
+        let writes = match load {
             Load::PagedList(Content::Random) | Load::WholeList(Content::Random) => {
-                self.created.add_older_versions(&self.clients).await?;
+                self.created.add_older_versions(&self.clients).await?
             }
             Load::PagedList(Content::Real) | Load::WholeList(Content::Real) => {
-                self.real.as_mut().context(NO_REAL_VALUES)?.add_older_versions(&self.clients).await?;
+                self.real.as_mut().context(NO_REAL_VALUES)?.add_older_versions(&self.clients).await?
             }
             Load::List => self.listed.add_older_versions(&self.clients).await?,
-            Load::Bulk(_) => {}
+            Load::Bulk(_) if self.other_clients.is_empty() => {
+                self.other_clients = self.nodes.connect().await?;
+                true
+            }
             _ => return Ok(()),
-        }
+        };
         self.run(load).await.context("the warm-up failed")?;
-        usage::settle(&self.nodes.pids, self.nodes.write_delay).await.map(drop)
+        let delay = if writes { self.nodes.write_delay } else { Duration::ZERO };
+        usage::settle(&self.nodes.pids, delay).await.map(drop)
     }
 
     /// Times a load that was prepared.
@@ -266,7 +299,14 @@ impl Bench {
                 let median = lists.percentile_ms(50).map(|ms| (Figure::ListMedian, ms));
                 return Ok((updates, median.into_iter().collect()));
             }
-            Load::Bulk(member) => return bulk::run(&self.nodes.endpoints[member as usize]).await,
+            Load::Bulk(member) => {
+                let at = member as usize;
+                return bulk::run(clients[at].clone(), self.other_clients[at].clone(), self.sizes.bulk_puts)
+                    .await;
+            }
+            Load::Login(credential) => {
+                logins::run(self.access(credential)?, &self.nodes.endpoints, until).await
+            }
             Load::Event => watchers::events(&clients[0], &mut self.watchers, self.sizes.events).await,
             Load::List => self.listed.lists(clients, Until::Count(LISTS)).await,
             Load::Lease(step) => step.run(clients).await,
@@ -303,7 +343,7 @@ impl Bench {
     /// Time after a load within which its deferred work begins.
     fn deferral(&self, load: Load) -> Duration {
         match load {
-            Load::Get(_) | Load::StaleGet(_) | Load::Idle => Duration::ZERO,
+            Load::Get(_) | Load::StaleGet(_) | Load::Login(_) | Load::Idle => Duration::ZERO,
             Load::PagedList(_) | Load::WholeList(_) | Load::List | Load::Lease(Step::List) => Duration::ZERO,
             _ => self.nodes.write_delay,
         }
@@ -312,7 +352,7 @@ impl Bench {
     /// Leaves as much history as Aspen keeps by default. etcd's own schedule would do this every five minutes, and so
     /// charge it to another load, or to none.
     async fn compact(&self) -> anyhow::Result<()> {
-        let mut client = self.clients[0].kv_client();
+        let mut client = self.admin.kv_client();
         let now = client.get("revision", None).await?.header().context("a reply has no header")?.revision();
         let oldest = now - HISTORY_DEFAULT_REVISIONS.cast_signed();
         if oldest <= 0 {

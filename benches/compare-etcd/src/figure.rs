@@ -32,6 +32,20 @@ pub enum Figure {
 }
 
 impl Figure {
+    /// Whether this is a rate or a latency, and not a cost.
+    pub fn is_timing(self) -> bool {
+        matches!(
+            self,
+            Self::Rate
+                | Self::Median
+                | Self::P99
+                | Self::ListMedian
+                | Self::GetP99
+                | Self::PutP99
+                | Self::RenewalP99
+        )
+    }
+
     /// The name, with the unit.
     pub fn heading(self) -> &'static str {
         match self {

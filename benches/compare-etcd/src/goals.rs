@@ -15,6 +15,7 @@ pub fn ratio(load: Load, figure: Figure, threads: u16) -> Option<f64> {
         (Load::Create(Content::Random), Figure::Written) => Some(0.8),
         (Load::Bulk(_), Figure::Rate) => Some(0.95),
         (Load::Bulk(_), Figure::GetP99 | Figure::PutP99 | Figure::RenewalP99) => Some(0.25),
+        (Load::Login(_), Figure::Rate) => Some(10.0),
         (Load::Idle, Figure::Traffic) => Some(0.5),
         (Load::Idle, Figure::Cpu) => Some(0.7),
         (Load::WholeList(_), Figure::Median) => Some(0.8),

@@ -4,6 +4,7 @@ pub mod bulk;
 pub mod kubernetes;
 pub mod leases;
 pub mod light;
+pub mod logins;
 pub mod small;
 pub mod watchers;
 
@@ -69,6 +70,8 @@ pub enum Load {
     UpdateBesideLists,
     /// Large puts, while another client sends small requests to the same member.
     Bulk(bulk::Member),
+    /// New clients that log in and read a key.
+    Login(logins::Credential),
     Event,
     List,
     Lease(leases::Step),
@@ -83,6 +86,8 @@ pub struct Sizes {
     pub objects: u64,
     /// Events that the watchers get.
     pub events: u64,
+    /// Puts of a bulk writer. It has a count and not a time, so that both stores write the same bytes.
+    pub bulk_puts: u64,
 }
 
 impl Load {
@@ -107,6 +112,7 @@ impl Load {
             Self::Bulk(member) => {
                 format!("bulk of {} kB values at {}", BULK_VALUE_BYTES / 1_000, member.name())
             }
+            Self::Login(credential) => format!("login with {}", credential.name()),
             Self::Event => format!("event to {WATCHERS} watchers"),
             Self::List => format!("list of {LISTED_OBJECTS} objects of 1 KiB in pages of {PAGE_OBJECTS}"),
             Self::Lease(step) => format!("{LEASES} leases, {step}"),

@@ -1,5 +1,6 @@
 //! The stores that are compared.
 
+pub mod access;
 pub mod aspen;
 pub mod etcd;
 
@@ -8,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use etcd_client::{Channel, Client};
-use tonic::transport::Endpoint;
+use etcd_client::Client;
 
+use self::access::{Access, Accounts};
 use crate::process::Process;
 
 /// Time for three nodes to be one cluster, also under Valgrind.
@@ -74,23 +75,31 @@ pub struct Learner {
 pub struct Nodes {
     /// The leader is first, so that a single request goes to the leader of either store.
     pub endpoints: Vec<String>,
+    pub accounts: Accounts,
     pub pids: Vec<u32>,
     /// The longest time for which the store defers writing a change to its database.
     pub write_delay: Duration,
 }
 
 impl Nodes {
-    async fn new(mut endpoints: Vec<String>, pids: Vec<u32>, write_delay: Duration) -> anyhow::Result<Self> {
-        let leader_at = until_ok("the cluster has a leader", || leader_at(&endpoints)).await?;
+    async fn new(
+        mut endpoints: Vec<String>,
+        accounts: Accounts,
+        pids: Vec<u32>,
+        write_delay: Duration,
+    ) -> anyhow::Result<Self> {
+        let leader_at =
+            until_ok("the cluster has a leader", || leader_at(&accounts.admin, &endpoints)).await?;
         endpoints.rotate_left(leader_at);
-        Ok(Self { endpoints, pids, write_delay })
+        Ok(Self { endpoints, accounts, pids, write_delay })
     }
 
     /// Opens one connection to each node, and waits until it serves a linearizable read.
     pub async fn connect(&self) -> anyhow::Result<Vec<Client>> {
         let mut clients = Vec::new();
         for endpoint in &self.endpoints {
-            let client = connect(endpoint).await?;
+            let client =
+                until_ok("a node admits a client", || self.accounts.program.connect(endpoint)).await?;
             until_ok("a node serves", || async { Ok(client.kv_client().get("ready", None).await?) }).await?;
             clients.push(client);
         }
@@ -98,16 +107,9 @@ impl Nodes {
     }
 }
 
-/// Opens one connection, which all clones of the client share.
-pub async fn connect(endpoint: &str) -> anyhow::Result<Client> {
-    let channel = Endpoint::from_shared(endpoint.to_owned())?.connect().await;
-    let channel = channel.with_context(|| format!("cannot connect to {endpoint}"))?;
-    Ok(Client::from_channel(Channel::Tonic(channel), None).await?)
-}
-
-async fn leader_at(endpoints: &[String]) -> anyhow::Result<usize> {
+async fn leader_at(admin: &Access, endpoints: &[String]) -> anyhow::Result<usize> {
     for (at, endpoint) in endpoints.iter().enumerate() {
-        let status = tokio::time::timeout(FORMING_TIMEOUT, connect(endpoint).await?.status()).await??;
+        let status = tokio::time::timeout(FORMING_TIMEOUT, admin.connect(endpoint).await?.status()).await??;
         if status.leader() == status.header().context("a status has no header")?.member_id() {
             return Ok(at);
         }

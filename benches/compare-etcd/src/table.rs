@@ -134,7 +134,8 @@ mod tests {
 
     /// The table of a lone put's CPU time, for rounds of two stores.
     fn shown(stores: [Store; 2], rounds: &[[f64; 2]]) -> String {
-        let mut results = Results::new(Sizes { duration: None, objects: 1, events: 1 }, stores.into());
+        let mut results =
+            Results::new(Sizes { duration: None, objects: 1, events: 1, bulk_puts: 1 }, stores.into());
         for (store, cpu) in rounds.iter().flat_map(|round| stores.into_iter().zip(*round)) {
             results.add(Load::Put(1), store, [(Figure::Cpu, cpu)].into());
         }

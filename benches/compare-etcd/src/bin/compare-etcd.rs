@@ -13,9 +13,10 @@ use compare_etcd::callgrind;
 use compare_etcd::interrupt::unless_stopped;
 use compare_etcd::loads::bulk::Member;
 use compare_etcd::loads::leases::Step;
+use compare_etcd::loads::logins::Credential;
 use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine::Figures;
-use compare_etcd::store::aspen::{AspenCluster, Launch};
+use compare_etcd::store::aspen::{self, AspenCluster, Launch};
 use compare_etcd::store::etcd::{self, EtcdCluster};
 use compare_etcd::store::{Cluster, Nodes, Store};
 use compare_etcd::table::{Results, number};
@@ -25,12 +26,6 @@ use site_programs::values::Values;
 enum System {
     Aspen,
     Etcd,
-}
-
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum EtcdPeers {
-    Plain,
-    Tls,
 }
 
 /// Compares Aspen with etcd, or with another build. The nodes inherit the environment.
@@ -48,9 +43,12 @@ struct Arguments {
     /// Leave out the other store.
     #[arg(long)]
     system: Option<System>,
-    /// How etcd's members reach each other. Aspen's always encrypt.
-    #[arg(long, default_value = "plain")]
-    etcd_peers: EtcdPeers,
+    /// Use neither TLS nor logins, as a build before 0.1.7 requires. Aspen's members still encrypt their own traffic.
+    #[arg(long)]
+    plain: bool,
+    /// Report only rates and latencies, which saves the wait for a checkpoint after each load.
+    #[arg(long, conflicts_with_all = ["instructions", "system_calls"])]
+    no_costs: bool,
     /// Also run the build of Aspen in this directory. Name the measured build itself to see the noise.
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
@@ -141,7 +139,10 @@ async fn compare(
         for _ in 0..arguments.rounds(loads[0]) {
             for &store in &stores {
                 let data = tempfile::tempdir_in(dir)?;
-                let measure = async |nodes| {
+                let measure = async |mut nodes: Nodes| {
+                    if arguments.no_costs {
+                        nodes.write_delay = Duration::ZERO;
+                    }
                     let bench = Bench::new(nodes, data.path(), arguments.sizes(), real.clone()).await?;
                     run(arguments, loads, store, bench, results).await
                 };
@@ -162,19 +163,23 @@ async fn with_cluster(
 ) -> anyhow::Result<()> {
     let mut launch = Launch { launcher: arguments.launcher(dir), ..arguments.launch.clone() };
     let (Store::Aspen(threads) | Store::Baseline(threads)) = store else {
-        let flags = match arguments.etcd_peers {
-            EtcdPeers::Plain => Vec::new(),
-            EtcdPeers::Tls => vec![etcd::PEER_TLS_FLAG.to_owned()],
+        let cluster = if arguments.plain {
+            EtcdCluster::start(&launch.launcher, &arguments.etcd, &[], dir).await?
+        } else {
+            EtcdCluster::start_secured(&launch.launcher, &arguments.etcd, dir).await?
         };
-        let cluster = EtcdCluster::start(&launch.launcher, &arguments.etcd, &flags, dir).await?;
         return measure(cluster.nodes().await?).await;
     };
     if let (Store::Baseline(_), Some(programs)) = (store, &arguments.baseline) {
         launch.programs.clone_from(programs);
     }
     launch.node_flags.get_or_insert_default().push_str(&format!(" --threads {threads}"));
-    let cluster = AspenCluster::start(&launch, dir).await?;
-    measure(cluster.nodes().await?).await
+    if arguments.plain {
+        let cluster = AspenCluster::start(&launch, dir).await?;
+        return measure(cluster.nodes().await?).await;
+    }
+    let (_servers, nodes) = aspen::start_secured(&launch, dir).await?;
+    measure(nodes).await
 }
 
 async fn run(
@@ -196,7 +201,8 @@ async fn run(
         } else {
             bench.measure(load).await
         };
-        let figures = figures.context(name.clone())?;
+        let mut figures = figures.context(name.clone())?;
+        figures.retain(|figure, _| figure.is_timing() || !arguments.no_costs);
         let shown = figures.iter().map(|(figure, value)| format!("{} {}", number(*value), figure.heading()));
         eprintln!("{store}: {name}: {}", shown.collect::<Vec<_>>().join(", "));
         results.add(load, store, figures);
@@ -255,11 +261,13 @@ impl Arguments {
                 vec![Load::SteadyPuts],
                 vec![Load::SteadyUpdates],
                 vec![Load::Update, Load::UpdateBesideLists],
-                vec![Load::Bulk(Member::Leader)],
-                vec![Load::Bulk(Member::Follower)],
+                vec![Load::Bulk(Member::Leader), Load::Bulk(Member::Follower)],
                 (1..=self.steps.unwrap_or(self.by_length(2, 10))).map(Load::Grow).collect(),
                 Step::ALL.map(Load::Lease).into(),
             ]);
+            if !self.plain {
+                groups.push(vec![Load::Login(Credential::Token), Load::Login(Credential::Password)]);
+            }
         }
         if self.quick && self.only.is_empty() {
             for loads in &mut groups {
@@ -308,6 +316,7 @@ impl Arguments {
             duration: (!self.instructions).then_some(duration),
             objects: self.objects.unwrap_or(objects),
             events: self.events.unwrap_or(self.by_length(200, 500)),
+            bulk_puts: self.by_length(300, 1_000),
         }
     }
 

@@ -75,7 +75,7 @@ async fn main() -> anyhow::Result<()> {
 
 async fn profile(arguments: &Arguments, dir: &Path) -> anyhow::Result<()> {
     let Arguments { seconds, objects, events, .. } = *arguments;
-    let sizes = Sizes { duration: Some(Duration::from_secs(seconds)), objects, events };
+    let sizes = Sizes { duration: Some(Duration::from_secs(seconds)), objects, events, bulk_puts: 0 };
     let loads: Vec<Load> =
         LOADS.into_iter().filter(|load| load.is_selected(&sizes, &arguments.only)).collect();
     let names = LOADS.map(|load| load.name(&sizes));

@@ -10,14 +10,10 @@ use site_programs::values::Values;
 use super::workers;
 use crate::drive::{STALL_TIMEOUT, Timed, Until, drive};
 use crate::figure::{Figure, Figures};
-use crate::store::connect;
 
 pub const BULK_VALUE_BYTES: usize = 200_000;
 
 const IN_FLIGHT: usize = 256;
-
-/// A count and not a time, so that both stores write the same 400 MB.
-const PUTS: u64 = 2_000;
 
 const TTL_S: i64 = 10;
 
@@ -41,14 +37,14 @@ impl Member {
 }
 
 /// Returns the timing of the large puts, and the other client's results. Any error, or the end of the lease, fails the load.
-pub async fn run(endpoint: &str) -> anyhow::Result<(Timed, Figures)> {
-    let (bulk, mut other) = ([connect(endpoint).await?], connect(endpoint).await?);
+pub async fn run(writer: Client, mut other: Client, count: u64) -> anyhow::Result<(Timed, Figures)> {
+    let bulk = [writer];
     let values = Values::random(BULK_VALUE_BYTES..BULK_VALUE_BYTES + 1);
     let lease = other.lease_grant(TTL_S, None).await?.id();
     let (mut keeper, mut answers) = other.lease_keep_alive(lease).await?;
     let has_ended = Cell::new(false);
     let large_puts = async {
-        let timed = drive(workers(&bulk, IN_FLIGHT), Until::Count(PUTS), async |client, number| {
+        let timed = drive(workers(&bulk, IN_FLIGHT), Until::Count(count), async |client, number| {
             // The lease's ID gives the warm-up and the measured run different keys.
             let key = format!("bulk/{lease:016x}/{number}");
             client.put(key, values.get(usize::try_from(number)?), None).await?;

@@ -61,16 +61,16 @@ impl Objects {
         .await
     }
 
-    /// Updates each object once, unless an earlier call has done so.
-    pub async fn add_older_versions(&mut self, clients: &[Client]) -> anyhow::Result<()> {
+    /// Updates each object once, unless an earlier call has done so. Returns whether it has updated them.
+    pub async fn add_older_versions(&mut self, clients: &[Client]) -> anyhow::Result<bool> {
         if std::mem::replace(&mut self.has_older_versions, true) {
-            return Ok(());
+            return Ok(false);
         }
         drive(workers(clients, IN_FLIGHT), Until::Count(self.count()), async |client, number| {
             self.write(client, usize::try_from(number)?).await
         })
-        .await
-        .map(drop)
+        .await?;
+        Ok(true)
     }
 
     /// Adds objects until there are `count`, in transactions of up to `puts`. A failed one is repeated.

@@ -5,7 +5,7 @@ use etcd_client::{Client, WatchOptions, WatchStream};
 
 use super::MESSAGE_MAX_BYTES;
 use crate::drive::{STALL_TIMEOUT, Timed, Until, drive};
-use crate::store::connect;
+use crate::store::Nodes;
 
 pub const WATCHERS: usize = 1_000;
 
@@ -15,10 +15,10 @@ const CONNECTIONS: usize = 12;
 const WATCHED: &str = "compare/watched";
 
 /// Opens the watches.
-pub async fn open(endpoints: &[String]) -> anyhow::Result<Vec<WatchStream>> {
+pub async fn open(nodes: &Nodes) -> anyhow::Result<Vec<WatchStream>> {
     let mut clients = Vec::new();
-    for endpoint in endpoints.iter().cycle().take(CONNECTIONS) {
-        clients.push(connect(endpoint).await?);
+    for endpoint in nodes.endpoints.iter().cycle().take(CONNECTIONS) {
+        clients.push(nodes.accounts.program.connect(endpoint).await?);
     }
     let mut streams = Vec::new();
     for client in clients.iter().cycle().take(WATCHERS) {

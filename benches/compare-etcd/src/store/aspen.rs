@@ -1,5 +1,8 @@
 //! Nodes of Aspen.
 
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -7,6 +10,7 @@ use anyhow::{Context, ensure};
 use aspen_model::limits::TXN_OPS_MAX_COUNT;
 use tokio::process::Command;
 
+use super::access::{Access, Accounts, ROOT, random_secret};
 use super::{Cluster, Learner, Nodes, until_ok, until_ok_within};
 use crate::process::{Process, free_port};
 
@@ -30,7 +34,78 @@ pub struct Launch {
     pub launcher: Vec<String>,
 }
 
-/// A cluster, whose nodes end with it.
+impl Launch {
+    /// Starts a node, counted from 1, that keeps its data and its log in `dir`.
+    fn start(&self, dir: &Path, number: usize, mut arguments: Vec<String>) -> anyhow::Result<Process> {
+        arguments.push(format!("--data-dir={}", AspenCluster::data_dir(dir, number).display()));
+        arguments.push("--log-filter=warn".to_owned());
+        arguments.extend(self.node_flags.iter().flat_map(|flags| flags.split_whitespace()).map(String::from));
+        let log = dir.join(format!("n{number}.log"));
+        Process::launch(&self.launcher, &self.programs.join("aspen-node"), &arguments, log)
+    }
+}
+
+/// Starts the cluster of `docs/operating/secured-cluster.md`: three members with one secret, and a program with a
+/// client token. The members end with the returned handles.
+pub async fn start_secured(launch: &Launch, dir: &Path) -> anyhow::Result<(Vec<Process>, Nodes)> {
+    let secret_file = dir.join("cluster-secret");
+    write_private(&secret_file, &random_secret()?)?;
+    let secret_flag = format!("--cluster-secret-file={}", secret_file.display());
+    // A member has the same port for UDP and TCP.
+    let addresses = [free_port()?, free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
+    let mut servers = Vec::new();
+    for (address, number) in addresses.iter().zip(1..) {
+        let arguments = vec![
+            format!("--initial-cluster={}", addresses.join(",")),
+            secret_flag.clone(),
+            "--auto-tls".to_owned(),
+            format!("--http-addr={address}"),
+            format!("--iroh-addr={address}"),
+        ];
+        servers.push(launch.start(dir, number, arguments)?);
+    }
+    let endpoints = Vec::from(addresses.map(|address| format!("https://{address}")));
+    let accounts = admit_program(&launch.programs, dir, &secret_flag, &endpoints).await;
+    let accounts = accounts.with_context(|| servers[0].last_words())?;
+    let pids = servers.iter().map(Process::pid).collect::<anyhow::Result<_>>()?;
+    Ok((servers, Nodes::new(endpoints, accounts, pids, WRITE_DELAY).await?))
+}
+
+/// Waits until all members vote, and adds the program's client.
+async fn admit_program(
+    programs: &Path,
+    dir: &Path,
+    secret_flag: &str,
+    endpoints: &[String],
+) -> anyhow::Result<Accounts> {
+    let ca = output(programs, &["ca", secret_flag]).await;
+    let ca = ca.context("cannot get the cluster's CA. A build without auto_tls needs --plain")?;
+    let admin_token = output(programs, &["token", secret_flag]).await?;
+    let anonymous = Access::trusting(&ca);
+    let admin = anonymous.as_user(ROOT, admin_token.trim());
+    let all_vote = || async {
+        let list = admin.connect(&endpoints[0]).await?.member_list().await?;
+        let voters = list.members().iter().filter(|member| !member.is_learner()).count();
+        ensure!(voters == endpoints.len(), "only {voters} members vote");
+        Ok(())
+    };
+    until_ok("the cluster forms", all_vote).await?;
+
+    let (ca_file, token_file) = (dir.join("ca.pem"), dir.join("token"));
+    std::fs::write(&ca_file, &ca)?;
+    write_private(&token_file, &admin_token)?;
+    let ca_flag = format!("--ca-cert={}", ca_file.display());
+    let token_flag = format!("--token-file={}", token_file.display());
+    let add = [&ca_flag, &token_flag, "client", "add", "app", "--token"];
+    let token = until_ok("a client is added", || run(programs, &endpoints[0], &add)).await?;
+    Ok(Accounts { admin, program: anonymous.as_user("app", token.trim()), user: None })
+}
+
+fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+}
+
+/// A cluster without TLS or logins, whose nodes end with it.
 pub struct AspenCluster {
     launch: Launch,
     dir: PathBuf,
@@ -116,28 +191,15 @@ impl AspenCluster {
         let mut arguments = vec![
             "--node-id".to_owned(),
             number.to_string(),
-            "--data-dir".to_owned(),
-            Self::data_dir(&self.dir, number).display().to_string(),
             "--http-addr".to_owned(),
             http.clone(),
             "--iroh-addr".to_owned(),
             "127.0.0.1:0".to_owned(),
-            "--log-filter".to_owned(),
-            "warn".to_owned(),
         ];
         if let Some(first) = self.nodes.first().filter(|_| number > 1) {
             arguments.extend(["--peer".to_owned(), first.ticket.clone()]);
         }
-        arguments.extend(
-            self.launch.node_flags.iter().flat_map(|flags| flags.split_whitespace()).map(String::from),
-        );
-        let program = self.launch.programs.join("aspen-node");
-        let server = Process::launch(
-            &self.launch.launcher,
-            &program,
-            &arguments,
-            self.dir.join(format!("n{number}.log")),
-        )?;
+        let server = self.launch.start(&self.dir, number, arguments)?;
         let ticket = until_ok("Aspen starts", || run(&self.launch.programs, &http, &["ticket"])).await;
         let ticket = ticket.with_context(|| server.last_words())?.trim().to_owned();
         Ok(Node { server, http, ticket })
@@ -154,7 +216,8 @@ impl Cluster for AspenCluster {
 
     async fn nodes(&self) -> anyhow::Result<Nodes> {
         let pids = self.nodes.iter().map(|node| node.server.pid()).collect::<anyhow::Result<_>>()?;
-        Nodes::new(self.nodes.iter().map(Node::endpoint).collect(), pids, WRITE_DELAY).await
+        Nodes::new(self.nodes.iter().map(Node::endpoint).collect(), Accounts::default(), pids, WRITE_DELAY)
+            .await
     }
 
     fn data_dir_of(&self, endpoint: &str) -> anyhow::Result<PathBuf> {

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use etcd_client::MemberAddOptions;
 use tokio::process::Command;
 
-use super::{Cluster, Learner, Nodes, connect, until_ok};
+use super::access::{Access, Accounts, enable_passwords};
+use super::{Cluster, Learner, Nodes, until_ok};
 use crate::process::{Process, free_port};
 
 /// etcd commits to its database every 100 ms.
@@ -17,7 +18,17 @@ const WRITE_DELAY: Duration = Duration::from_millis(200);
 const QUOTA_BYTES: u64 = 8 << 30;
 
 /// With this flag, the members encrypt their traffic, as those of Aspen always do.
-pub const PEER_TLS_FLAG: &str = "--peer-auto-tls";
+const PEER_TLS_FLAG: &str = "--peer-auto-tls";
+
+/// If gRPC shares a TLS port with HTTP, etcd serves it through Go's slower HTTP/2 server. This flag separates them.
+const HTTP_PORT_FLAG: &str = "--listen-client-http-urls";
+
+/// The administrator's login must outlast the longest load, during which it sends nothing.
+const LOGIN_TTL_S: u64 = 86_400;
+
+/// The key is of the kind that Aspen's `auto_tls` has. etcd's own `--auto-tls` would choose the far slower P-521.
+const CERTIFICATE_ARGUMENTS: &str = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=etcd \
+    -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out certificate.pem";
 
 /// See the module.
 pub struct EtcdCluster {
@@ -28,6 +39,7 @@ pub struct EtcdCluster {
     peer_urls: Vec<String>,
     nodes: Vec<Process>,
     endpoints: Vec<String>,
+    accounts: Accounts,
 }
 
 impl EtcdCluster {
@@ -38,15 +50,60 @@ impl EtcdCluster {
         flags: &[String],
         dir: &Path,
     ) -> anyhow::Result<Self> {
+        Self::start_with(launcher, program, flags, dir, Access::default()).await
+    }
+
+    /// Starts nodes that use TLS with their peers and clients, and require a login.
+    pub async fn start_secured(launcher: &[String], program: &Path, dir: &Path) -> anyhow::Result<Self> {
+        let help = Command::new(program).arg("--help").output().await?;
+        ensure!(
+            String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains(HTTP_PORT_FLAG),
+            "{} lacks {HTTP_PORT_FLAG}, which it needs to be fast with TLS. Name a newer etcd in ETCD, or add --plain",
+            program.display()
+        );
+        let made =
+            Command::new("openssl").args(CERTIFICATE_ARGUMENTS.split(' ')).current_dir(dir).output().await;
+        let made = made.context("openssl does not start")?;
+        ensure!(made.status.success(), "openssl failed: {}", String::from_utf8_lossy(&made.stderr));
+        let certificate = dir.join("certificate.pem");
+        let flags = [
+            PEER_TLS_FLAG.to_owned(),
+            format!("--cert-file={}", certificate.display()),
+            format!("--key-file={}", dir.join("key.pem").display()),
+            format!("{HTTP_PORT_FLAG}=https://127.0.0.1:0"),
+            format!("--auth-token-ttl={LOGIN_TTL_S}"),
+        ];
+        let anonymous = Access::trusting(&std::fs::read_to_string(certificate)?);
+        let mut cluster = Self::start_with(launcher, program, &flags, dir, anonymous.clone()).await?;
+        cluster.accounts = enable_passwords(&anonymous, &cluster.nodes().await?.endpoints[0]).await?;
+        for endpoint in &cluster.endpoints {
+            let refuses = || async {
+                let read = anonymous.connect(endpoint).await?.get("ready", None).await;
+                ensure!(read.is_err(), "{endpoint} serves an anonymous client");
+                Ok(())
+            };
+            until_ok("etcd requires a login", refuses).await?;
+        }
+        Ok(cluster)
+    }
+
+    async fn start_with(
+        launcher: &[String],
+        program: &Path,
+        flags: &[String],
+        dir: &Path,
+        admin: Access,
+    ) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let mut cluster = Self {
             launcher: launcher.to_vec(),
             program: program.to_owned(),
             flags: flags.to_vec(),
             dir: dir.to_owned(),
-            peer_urls: vec![free_peer_url(flags)?, free_peer_url(flags)?, free_peer_url(flags)?],
+            peer_urls: vec![free_url(flags)?, free_url(flags)?, free_url(flags)?],
             nodes: Vec::new(),
             endpoints: Vec::new(),
+            accounts: Accounts { admin, ..Accounts::default() },
         };
         for at in 0..cluster.peer_urls.len() {
             let (node, endpoint) = cluster.start_node(&cluster.peer_urls, at, "new")?;
@@ -54,7 +111,9 @@ impl EtcdCluster {
             cluster.endpoints.push(endpoint);
         }
         for (endpoint, node) in cluster.endpoints.iter().zip(&cluster.nodes) {
-            until_ok("etcd starts", || connect(endpoint)).await.with_context(|| node.last_words())?;
+            until_ok("etcd starts", || cluster.accounts.admin.connect(endpoint))
+                .await
+                .with_context(|| node.last_words())?;
         }
         Ok(cluster)
     }
@@ -62,7 +121,7 @@ impl EtcdCluster {
     /// Starts one of these peers, and returns it with its endpoint.
     fn start_node(&self, peer_urls: &[String], at: usize, state: &str) -> anyhow::Result<(Process, String)> {
         let named: Vec<_> = peer_urls.iter().enumerate().map(|(at, url)| format!("n{at}={url}")).collect();
-        let (peer_url, client_url) = (&peer_urls[at], free_url()?);
+        let (peer_url, client_url) = (&peer_urls[at], free_url(&self.flags)?);
         let mut arguments = vec![
             format!("--name=n{at}"),
             format!("--data-dir={}", self.data_dir(at).display()),
@@ -93,7 +152,7 @@ impl Cluster for EtcdCluster {
 
     async fn nodes(&self) -> anyhow::Result<Nodes> {
         let pids = self.nodes.iter().map(Process::pid).collect::<anyhow::Result<_>>()?;
-        Nodes::new(self.endpoints.clone(), pids, WRITE_DELAY).await
+        Nodes::new(self.endpoints.clone(), self.accounts.clone(), pids, WRITE_DELAY).await
     }
 
     fn data_dir_of(&self, endpoint: &str) -> anyhow::Result<PathBuf> {
@@ -109,9 +168,15 @@ impl Cluster for EtcdCluster {
     }
 
     async fn add_learner(&mut self) -> anyhow::Result<Learner> {
-        let (at, peer_url) = (self.peer_urls.len(), free_peer_url(&self.flags)?);
+        let (at, peer_url) = (self.peer_urls.len(), free_url(&self.flags)?);
         let options = MemberAddOptions::new().with_is_learner();
-        let added = connect(&self.endpoints[0]).await?.member_add([peer_url.clone()], Some(options)).await?;
+        let added = self
+            .accounts
+            .admin
+            .connect(&self.endpoints[0])
+            .await?
+            .member_add([peer_url.clone()], Some(options))
+            .await?;
         let id = added.member().context("etcd does not name the new member")?.id();
         // The new node exits if it asks a member that has not applied the change yet.
         self.nodes().await?.connect().await?;
@@ -121,16 +186,13 @@ impl Cluster for EtcdCluster {
     }
 
     async fn remove_member(&self, id: u64) -> anyhow::Result<()> {
-        connect(&self.endpoints[0]).await?.member_remove(id).await?;
+        self.accounts.admin.connect(&self.endpoints[0]).await?.member_remove(id).await?;
         Ok(())
     }
 }
 
-fn free_url() -> anyhow::Result<String> {
-    Ok(format!("http://127.0.0.1:{}", free_port()?))
-}
-
-fn free_peer_url(flags: &[String]) -> anyhow::Result<String> {
+/// The members use TLS either with both their peers and their clients, or with neither.
+fn free_url(flags: &[String]) -> anyhow::Result<String> {
     let scheme = if flags.iter().any(|flag| flag == PEER_TLS_FLAG) { "https" } else { "http" };
     Ok(format!("{scheme}://127.0.0.1:{}", free_port()?))
 }

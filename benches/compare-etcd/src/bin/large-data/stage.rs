@@ -10,7 +10,8 @@ use compare_etcd::backup::Backup;
 use compare_etcd::drive::STALL_TIMEOUT;
 use compare_etcd::loads::kubernetes::Objects;
 use compare_etcd::loads::light::{LightWrites, WINDOW};
-use compare_etcd::store::{Cluster, Learner, Nodes, connect};
+use compare_etcd::store::access::Access;
+use compare_etcd::store::{Cluster, Learner, Nodes};
 use compare_etcd::usage;
 use etcd_client::{Client, GetOptions};
 use tokio::time::{sleep, timeout};
@@ -222,7 +223,7 @@ async fn caught_up(learner: &Learner, voter: &Client) -> anyhow::Result<Client> 
 async fn read_current(learner: &Learner, voter: &Client) -> anyhow::Result<Client> {
     let wanted = revision(voter, GetOptions::new()).await;
     sleep(LAG_MAX).await;
-    let (wanted, client) = (wanted?, connect(&learner.endpoint).await?);
+    let (wanted, client) = (wanted?, Access::default().connect(&learner.endpoint).await?);
     let served = revision(&client, GetOptions::new().with_serializable()).await?;
     ensure!(served >= wanted, "it is at revision {served} of {wanted}");
     Ok(client)
