@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
 # Measures what docs/performance.md shows, and prints its tables as Markdown. All other results go to stderr.
 #
-#   scripts/bench/report.sh [--baseline DIR] [SECTION...]
+#   scripts/bench/report.sh [--quick] [--baseline DIR] [SECTION...]
 #
-# By default, these sections run, in about 20 minutes on two cores:
-#   puts-and-gets bulk creations-and-lists idle slow-syncs sites
+# --quick runs one round of small loads, which shows that the sections work. Its results mean little.
+# By default, these sections run, in about 15 minutes on two cores:
+#   puts-and-gets logins watchers kubernetes random-values idle bulk slow-syncs sites
+# The section kubernetes needs the programs of Kubernetes, or micromamba to install them. It records their values once,
+# as kubernetes-values.txt in the build directory.
 # These run only if they are named:
 #   large-data     needs 10 GiB of disk space
 #   instructions   with --baseline, also counts the build of Aspen in DIR
@@ -13,8 +16,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-ROUNDS=3
-SECTIONS=(puts-and-gets bulk creations-and-lists idle slow-syncs sites)
+SECTIONS=(puts-and-gets logins watchers kubernetes random-values idle bulk slow-syncs sites)
 OPTIONAL_SECTIONS=(large-data instructions)
 
 usage() {
@@ -26,6 +28,22 @@ compare() {
   scripts/bench/compare-etcd.sh "$@" | tee "$work/results" | tee -a "$work/all" >&2
 }
 
+# loads OPTION...: compares the stores on loopback, at the report's sizes.
+loads() {
+  compare --rounds "$rounds" "${sizes[@]}" "$@"
+}
+
+# The subshell keeps a missing program from ending the other sections.
+record_values() (
+  [[ ! -s $values ]] || exit 0
+  install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
+  if ! find_kubernetes || ! hash kubeadm; then
+    echo "Cannot record Kubernetes values. Install micromamba, or put your own values into $values." >&2
+    exit 1
+  fi
+  run_scenario tests/e2e/kubernetes/record_values.py "$values" >&2
+)
+
 # table HEADING PATTERN: joins the tables in $work/results. It keeps the rows whose "load: result" matches the pattern.
 table() {
   printf '## %s\n\n' "$1"
@@ -36,14 +54,22 @@ table() {
       return text
     }
     !/^[|]/ { load = ""; next }
-    load == "" { load = $2; header = cells(); next }
+    load == "" {
+      load = $2
+      # The heading already says what these words say.
+      sub(/, (real|random) values$|^bulk of .* values /, "", load)
+      label = load ~ /^idle|Mbit/ ? "" : load ": "
+      header = cells()
+      next
+    }
     (load ": " $2) ~ pattern {
       if (!rows++) {
         print "| |" header
         gsub(/[^|]+/, "---", header)
         print "|---|" header
       }
-      print "| " load ": " $2 " |" cells()
+      if (load ~ /^idle/) sub(/\/op$/, " a second", $2)
+      print "| " label $2 " |" cells()
     }
     END { print ""; exit !rows }
   ' "$work/results"
@@ -72,33 +98,46 @@ large_data() {
 section() {
   case $1 in
     puts-and-gets)
-      compare --rounds "$ROUNDS" --seconds 2 --only 't, 1 ' --only 't, 256' &&
+      loads --only 't, 1 ' --only 't, 256' &&
         table 'Puts and gets' ': (op/s|p99 ms|CPU .*)$'
       ;;
-    bulk)
-      compare --rounds "$ROUNDS" --etcd-peers tls --only bulk &&
-        table 'A bulk writer' ': (op/s|p99 ms of .*)$'
+    logins)
+      loads --only login &&
+        table 'Logins' ': (op/s|p99 ms|CPU .*)$'
       ;;
-    creations-and-lists)
-      compare --rounds "$ROUNDS" --only 'random values' &&
-        table 'Creations and lists' '^create.*: (op/s|written)|^list.*: median ms|: (CPU|peak MB)'
+    watchers)
+      loads --only watchers &&
+        table 'Watchers' ': (median ms|p99 ms|CPU .*|peak MB)$'
+      ;;
+    kubernetes)
+      record_values && loads --values "$values" --only 'real values' &&
+        table 'Kubernetes objects' '^create.*: (op/s|written)|^list.*: median ms|: (CPU|peak MB)'
+      ;;
+    random-values)
+      loads --only 'create, random' &&
+        table 'Values that do not compress' ': (op/s|written|CPU|peak MB)'
       ;;
     idle)
-      compare --rounds "$ROUNDS" --seconds 2 --only idle &&
+      loads --only idle &&
         table 'An idle cluster' ': (CPU|peak MB|private MB|packets|traffic)'
       ;;
+    bulk)
+      loads --no-costs --only bulk &&
+        table 'A bulk writer' ': (op/s|p99 ms of .*)$'
+      ;;
     slow-syncs)
-      compare --rounds "$ROUNDS" --seconds 1 --sync-delay-ms 5 --only 'put, 1 ' --only 'put, 256' &&
+      loads --no-costs --sync-delay-ms 5 --only 'put, 1 ' --only 'put, 256' &&
         table 'Slow syncs' ': (op/s|p99 ms)$'
       ;;
     sites)
+      # The links determine the latencies, so one round is enough for them.
       # The last three kinds of rows appear only if something has disturbed the run.
-      compare --sites --rounds "$ROUNDS" --trials "$ROUNDS" --measure latency failover --round-trip 80 --loss 0 --latency-s 1 &&
+      compare --sites --trials "$rounds" --measure latency failover --round-trip 80 --loss 0 --latency-s 2 &&
         table 'Across sites' 'round trips|failover|failed|interfered|without BBR'
       ;;
     large-data) large_data ;;
     instructions)
-      compare --rounds "$ROUNDS" --instructions "${baseline[@]}" --only 't, 64' --only 'lone put' &&
+      compare --rounds "$rounds" --instructions "${baseline[@]}" --only 't, 64' --only 'lone put' &&
         table 'Instructions and allocations' ': (1000 instructions|allocations)'
       ;;
   esac
@@ -112,12 +151,17 @@ machine() {
   awk '/^(This machine|etcd )/ && !seen[$1]++' "$work/all"
 }
 
+rounds=3
+sizes=(--seconds 2 --objects 15000 --events 200)
 baseline=()
 selected=()
 while (($#)); do
   if [[ $1 == --help ]]; then
     usage
     exit
+  elif [[ $1 == --quick ]]; then
+    rounds=1
+    sizes=(--quick --seconds 1 --objects 500 --events 10)
   elif [[ $1 == --baseline && $# -gt 1 ]]; then
     baseline=(--baseline "$2")
     shift
@@ -137,10 +181,17 @@ if ((${#baseline[@]})) && [[ " ${selected[*]} " != *' instructions '* ]]; then
 fi
 
 source scripts/lib/testbed.sh
+source scripts/lib/compared-etcd.sh
 find_release_binaries >&2
+find_etcd
+export ETCD
+values="$(realpath -m "${CARGO_TARGET_DIR:-target}/kubernetes-values.txt")"
+mkdir -p "${values%/*}"
 work="$(mktemp -d)"
-trap 'rm -r "$work"' EXIT
-trap 'exit 130' INT
+touch "$work/all"
+# An interrupted report names its machine too.
+trap 'machine; rm -r "$work"' EXIT
+trap 'exit 130' INT TERM
 
 # A section that fails does not cost the results of the others.
 failed=()
@@ -149,7 +200,6 @@ for name in "${selected[@]}"; do
   section "$name" || failed+=("$name")
   echo "The section $name took $((SECONDS - began)) s." >&2
 done
-machine
 if ((${#failed[@]})); then
   echo "These sections have failed, and their errors are above: ${failed[*]}" >&2
   exit 1
