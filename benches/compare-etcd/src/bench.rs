@@ -35,6 +35,9 @@ const NO_REAL_VALUES: &str = "this load needs --values";
 /// An idle cluster is measured this many times as long as a load, because its timers have periods of seconds.
 const IDLE_DURATION_FACTOR: u64 = 5;
 
+/// An idle cluster first rests until Aspen has written its checkpoint, and etcd has connected the probes of its peers.
+const IDLE_DELAY: Duration = Duration::from_millis(5_500);
+
 /// A steady load, and its warm-up, take this many times as long as another load. By default, each then spans eight
 /// checkpoints and several purges of the log.
 const STEADY_DURATION_FACTOR: u32 = 10;
@@ -99,8 +102,13 @@ impl Bench {
         }
         // The checkpoint of an empty cluster is small, and matters only beside no load at all.
         let has_data = self.has_small_keys || self.updated.count() + self.listed.count() > 0;
-        let delay =
-            if has_data || loads.contains(&Load::Idle) { self.nodes.write_delay } else { Duration::ZERO };
+        let delay = if loads.contains(&Load::Idle) {
+            IDLE_DELAY
+        } else if has_data {
+            self.nodes.write_delay
+        } else {
+            Duration::ZERO
+        };
         usage::settle(&self.nodes.pids, delay).await.map(drop)
     }
 

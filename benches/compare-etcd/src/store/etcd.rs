@@ -18,7 +18,7 @@ const WRITE_DELAY: Duration = Duration::from_millis(200);
 const QUOTA_BYTES: u64 = 8 << 30;
 
 /// With this flag, the members encrypt their traffic, as those of Aspen always do.
-const PEER_TLS_FLAG: &str = "--peer-auto-tls";
+const PEER_TLS_FLAG: &str = "--peer-cert-file";
 
 /// If gRPC shares a TLS port with HTTP, etcd serves it through Go's slower HTTP/2 server. This flag separates them.
 const HTTP_PORT_FLAG: &str = "--listen-client-http-urls";
@@ -66,10 +66,13 @@ impl EtcdCluster {
         let made = made.context("openssl does not start")?;
         ensure!(made.status.success(), "openssl failed: {}", String::from_utf8_lossy(&made.stderr));
         let certificate = dir.join("certificate.pem");
+        let key = dir.join("key.pem");
         let flags = [
-            PEER_TLS_FLAG.to_owned(),
+            format!("{PEER_TLS_FLAG}={}", certificate.display()),
+            format!("--peer-key-file={}", key.display()),
+            format!("--peer-trusted-ca-file={}", certificate.display()),
             format!("--cert-file={}", certificate.display()),
-            format!("--key-file={}", dir.join("key.pem").display()),
+            format!("--key-file={}", key.display()),
             format!("{HTTP_PORT_FLAG}=https://127.0.0.1:0"),
             format!("--auth-token-ttl={LOGIN_TTL_S}"),
         ];
@@ -193,7 +196,7 @@ impl Cluster for EtcdCluster {
 
 /// The members use TLS either with both their peers and their clients, or with neither.
 fn free_url(flags: &[String]) -> anyhow::Result<String> {
-    let scheme = if flags.iter().any(|flag| flag == PEER_TLS_FLAG) { "https" } else { "http" };
+    let scheme = if flags.iter().any(|flag| flag.starts_with(PEER_TLS_FLAG)) { "https" } else { "http" };
     Ok(format!("{scheme}://127.0.0.1:{}", free_port()?))
 }
 
