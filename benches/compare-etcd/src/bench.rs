@@ -1,8 +1,8 @@
 //! Measures loads on one cluster, one after another.
 //!
 //! # Invariants
-//! - The cluster has settled before a timed measurement begins, and again before it ends. Deferred work therefore counts for
-//!   the load that caused it.
+//! - The cluster has settled before a timed measurement begins, and again before it ends. Deferred work
+//!   therefore counts for the load that caused it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,15 +35,16 @@ const NO_REAL_VALUES: &str = "this load needs --values";
 /// An idle cluster is measured this many times as long as a load, because its timers have periods of seconds.
 const IDLE_DURATION_FACTOR: u64 = 5;
 
-/// An idle cluster first rests until Aspen has written its checkpoint, and etcd has connected the probes of its peers.
+/// An idle cluster first rests until Aspen has written its checkpoint, and etcd has connected the probes of
+/// its peers.
 const IDLE_DELAY: Duration = Duration::from_millis(5_500);
 
-/// A steady load, and its warm-up, take this many times as long as another load. By default, each then spans eight
-/// checkpoints and several purges of the log.
+/// A steady load, and its warm-up, take this many times as long as another load. By default, each then spans
+/// eight checkpoints and several purges of the log.
 const STEADY_DURATION_FACTOR: u32 = 10;
 
-/// A load without a duration runs this many operations, and more for each request in flight, so it has many batches.
-/// With fewer, a periodic check that happens to run during the load shows in the counts.
+/// A load without a duration runs this many operations, and more for each request in flight, so it has many
+/// batches. With fewer, a periodic check that happens to run during the load shows in the counts.
 const FIXED_OPERATIONS: u64 = 400;
 const FIXED_OPERATIONS_PER_WORKER: u64 = 64;
 
@@ -138,7 +139,8 @@ impl Bench {
         objects.create(&self.clients, wanted - objects.count()).await.map(drop)
     }
 
-    /// Stores the key that new clients read, and logs in once at each node, so that all measured logins are repeated ones.
+    /// Stores the key that new clients read, and logs in once at each node, so that all measured logins are
+    /// repeated ones.
     async fn prepare_logins(&mut self, credential: Credential) -> anyhow::Result<()> {
         self.clients[0].put(logins::KEY, self.values.get(0), None).await?;
         let Nodes { accounts, endpoints, .. } = &mut self.nodes;
@@ -206,8 +208,9 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs a list or the first bulk writer once without measuring it, because the first run also pays for memory and files that
-    /// grow. Listed objects get an older version before that, as they have in a cluster that is in use.
+    /// Runs a list or the first bulk writer once without measuring it, because the first run also pays for
+    /// memory and files that grow. Listed objects get an older version before that, as they have in a cluster
+    /// that is in use.
     async fn warm_up(&mut self, load: Load) -> anyhow::Result<()> {
         let writes = match load {
             Load::PagedList(Content::Random) | Load::WholeList(Content::Random) => {
@@ -253,7 +256,8 @@ impl Bench {
             (Figure::Packets, (sent.sent_packets - sent_before.sent_packets) as f64),
             (Figure::Traffic, (sent.sent_bytes - sent_before.sent_bytes) as f64 / 1e3),
         ]);
-        // A short run of overwrites pays for files that still grow and for a whole checkpoint, which can double its bytes.
+        // A short run of overwrites pays for files that still grow and for a whole checkpoint, which can
+        // double its bytes.
         if load.is_steady() || !load.overwrites() {
             totals.extend(written.map(|bytes| (Figure::Written, bytes as f64 / 1e3)));
         }
@@ -357,8 +361,8 @@ impl Bench {
         }
     }
 
-    /// Leaves as much history as Aspen keeps by default. etcd's own schedule would do this every five minutes, and so
-    /// charge it to another load, or to none.
+    /// Leaves as much history as Aspen keeps by default. etcd's own schedule would do this every five
+    /// minutes, and so charge it to another load, or to none.
     async fn compact(&self) -> anyhow::Result<()> {
         let mut client = self.admin.kv_client();
         let now = client.get("revision", None).await?.header().context("a reply has no header")?.revision();

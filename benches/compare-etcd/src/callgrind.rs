@@ -1,6 +1,8 @@
-//! Counts the instructions and allocations of nodes with Valgrind's callgrind, which needs no hardware counters.
+//! Counts the instructions and allocations of nodes with Valgrind's callgrind, which needs no hardware
+//! counters.
 //!
-//! Only user space is counted. Allocations are found by the names of functions, so the program needs its symbols.
+//! Only user space is counted. Allocations are found by the names of functions, so the program needs its
+//! symbols.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -45,7 +45,8 @@ impl Timed {
     }
 }
 
-/// Lets each worker run one operation after another. Operations are numbered from 0. The first error ends the load.
+/// Lets each worker run one operation after another. Operations are numbered from 0. The first error ends the
+/// load.
 pub async fn drive<W>(
     workers: impl IntoIterator<Item = W>,
     until: Until,

@@ -1,4 +1,5 @@
-//! The goals, as ratios of Aspen's result to etcd's. That for a slow link is in `tests/e2e/across-sites/compare.py`.
+//! The goals, as ratios of Aspen's result to etcd's. That for a slow link is in
+//! `tests/e2e/across-sites/compare.py`.
 
 use crate::figure::Figure;
 use crate::loads::{Content, Load};

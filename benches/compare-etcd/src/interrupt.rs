@@ -3,8 +3,8 @@
 use anyhow::bail;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Does the work, unless a signal comes that asks the program to end. All that the work has started ends then, as it
-/// is dropped.
+/// Does the work, unless a signal comes that asks the program to end. All that the work has started ends
+/// then, as it is dropped.
 ///
 /// # Errors
 /// That of the work, or the signal.

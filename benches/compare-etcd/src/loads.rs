@@ -82,7 +82,8 @@ pub enum Load {
 pub struct Sizes {
     /// Of a load that has no count. Without it, each load runs a fixed number of operations.
     pub duration: Option<Duration>,
-    /// Objects that are created or updated. A creation of real values has as many bytes as one of random values.
+    /// Objects that are created or updated. A creation of real values has as many bytes as one of random
+    /// values.
     pub objects: u64,
     /// Events that the watchers get.
     pub events: u64,

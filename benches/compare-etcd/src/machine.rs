@@ -57,7 +57,8 @@ fn fsync(dir: &Path) -> anyhow::Result<Duration> {
     Ok(median(times))
 }
 
-/// Between two threads of the kernel, each of which blocks: what a runtime's tasks add is no property of the machine.
+/// Between two threads of the kernel, each of which blocks: what a runtime's tasks add is no property of the
+/// machine.
 fn round_trip() -> anyhow::Result<Duration> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut near = TcpStream::connect(listener.local_addr()?)?;

@@ -38,7 +38,8 @@ pub struct MemoryLimit {
     parent: PathBuf,
     /// The name of each child begins with this.
     prefix: String,
-    /// Whether this process is in a child too. Version 2 limits children only while their parent has no process.
+    /// Whether this process is in a child too. Version 2 limits children only while their parent has no
+    /// process.
     has_moved: bool,
 }
 
@@ -69,7 +70,8 @@ impl MemoryLimit {
         Ok(limit)
     }
 
-    /// The command that starts a node in a new group with this limit, which the node then sees from its start.
+    /// The command that starts a node in a new group with this limit, which the node then sees from its
+    /// start.
     pub fn launcher(&self, bytes: u64) -> Vec<String> {
         let Version { limit_file, swap_file, .. } = self.version;
         let script = format!(

@@ -1,6 +1,7 @@
 //! Counts the system calls and context switches of nodes with `perf stat`.
 //!
-//! Counting adds CPU time to each event, which would favour the store that has fewer. So it never runs beside a timing.
+//! Counting adds CPU time to each event, which would favour the store that has fewer. So it never runs beside
+//! a timing.
 
 use std::process::Stdio;
 
@@ -46,7 +47,8 @@ impl PerfStat {
     }
 }
 
-/// perf counts while its command runs. An echo of `cat` shows that it has begun, and the end of the input stops it.
+/// perf counts while its command runs. An echo of `cat` shows that it has begun, and the end of the input
+/// stops it.
 async fn start_perf(pids: &[u32]) -> Option<Child> {
     let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
     let mut perf = Command::new("perf")

@@ -27,8 +27,8 @@ pub struct Process {
 impl Process {
     /// Starts a program; what it says goes to a file.
     ///
-    /// It must be called on the thread that lives as long as this program, since the kernel kills the child when
-    /// the thread is gone that started it.
+    /// It must be called on the thread that lives as long as this program, since the kernel kills the child
+    /// when the thread is gone that started it.
     pub fn start(program: &Path, arguments: &[String], log: PathBuf) -> anyhow::Result<Self> {
         let out = File::create(&log).with_context(|| format!("no log file {}", log.display()))?;
         let child = dying_with_this(program)?
@@ -42,7 +42,8 @@ impl Process {
         Ok(Self { child, log })
     }
 
-    /// Starts a program through a launcher such as `env`, which must keep the process id. The launcher may be empty.
+    /// Starts a program through a launcher such as `env`, which must keep the process id. The launcher may be
+    /// empty.
     pub fn launch(
         launcher: &[String],
         program: &Path,

@@ -1,4 +1,5 @@
-//! What the nodes use for a load: CPU time, memory, traffic, and writes to the block device, including deferred work.
+//! What the nodes use for a load: CPU time, memory, traffic, and writes to the block device, including
+//! deferred work.
 
 use std::fs::File;
 use std::io;
@@ -44,7 +45,8 @@ pub fn peak_memory_bytes(pids: &[u32]) -> anyhow::Result<u64> {
     pids.iter().try_fold(0, |peak, pid| Ok(peak.max(process(*pid)?.status()?.vmhwm.unwrap_or(0) * 1_024)))
 }
 
-/// The most memory that one of these processes has resident now, without mapped files. Fails if one has ended.
+/// The most memory that one of these processes has resident now, without mapped files. Fails if one has
+/// ended.
 pub fn anonymous_memory_bytes(pids: &[u32]) -> anyhow::Result<u64> {
     pids.iter().try_fold(0, |most, pid| {
         let kib = process(*pid)?.status()?.rssanon.with_context(|| format!("process {pid} has ended"))?;
@@ -91,8 +93,8 @@ pub fn reset_peak_memory(pids: &[u32]) -> anyhow::Result<()> {
     })
 }
 
-/// Syncs the file system of a directory, and returns the bytes that anyone has written to its block device. Returns
-/// `None` for a file system that names no block device, such as tmpfs, overlayfs or btrfs.
+/// Syncs the file system of a directory, and returns the bytes that anyone has written to its block device.
+/// Returns `None` for a file system that names no block device, such as tmpfs, overlayfs or btrfs.
 pub fn synced_device_bytes(dir: &Path) -> anyhow::Result<Option<u64>> {
     let dir = File::open(dir)?;
     syncfs(&dir)?;
@@ -108,8 +110,9 @@ pub fn loopback() -> anyhow::Result<procfs::net::DeviceStatus> {
     procfs::net::dev_status()?.remove("lo").context("/proc/net/dev does not list the interface lo")
 }
 
-/// Waits for `delay`, in which deferred work begins at the latest, and then until the processes are quiet. Returns the
-/// CPU time that they used meanwhile beyond that of idling, so that a store is not charged for a longer wait.
+/// Waits for `delay`, in which deferred work begins at the latest, and then until the processes are quiet.
+/// Returns the CPU time that they used meanwhile beyond that of idling, so that a store is not charged for a
+/// longer wait.
 pub async fn settle(pids: &[u32], delay: Duration) -> anyhow::Result<f64> {
     let (began, cpu_at_start_s) = (Instant::now(), cpu_s(pids)?);
     tokio::time::sleep(delay).await;

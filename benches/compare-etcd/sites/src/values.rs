@@ -39,7 +39,8 @@ impl Values {
             .map(|(line, number)| BASE64_STANDARD.decode(line).with_context(|| format!("line {number}")));
         let mut values = values.collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(!values.is_empty(), "it has no values");
-        // A recording has runs of similar values. A short load must get a fair sample, and the same one each time.
+        // A recording has runs of similar values. A short load must get a fair sample, and the same one each
+        // time.
         fastrand::Rng::with_seed(0).shuffle(&mut values);
         Ok(Self::Real(values.into()))
     }

@@ -1,7 +1,8 @@
-//! Puts the same loads on three nodes of Aspen, of etcd and of another build of Aspen, and prints how they compare.
+//! Puts the same loads on three nodes of Aspen, of etcd and of another build of Aspen, and prints how they
+//! compare.
 //!
-//! All write to the same disk with fsync on. Only one cluster runs at a time, so that nothing that it does in the
-//! background counts for another. The clusters alternate, so that a busy neighbour troubles all of them.
+//! All write to the same disk with fsync on. Only one cluster runs at a time, so that nothing that it does in
+//! the background counts for another. The clusters alternate, so that a busy neighbour troubles all of them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,20 +31,24 @@ enum System {
 
 /// Compares Aspen with etcd, or with another build. The nodes inherit the environment.
 ///
-/// The script sets --aspen, --etcd, --commit and --data-dir, and reads relative paths from the repository's root.
+/// The script sets --aspen, --etcd, --commit and --data-dir, and reads relative paths from the repository's
+/// root.
 #[derive(Parser)]
 #[command(name = "compare-etcd.sh", args_override_self = true)]
 struct Arguments {
-    /// One short round. It leaves out steady loads, bulk, growth, leases and 64 puts or gets in flight, unless --only names them.
+    /// One short round. It leaves out steady loads, bulk, growth, leases and 64 puts or gets in flight,
+    /// unless --only names them.
     #[arg(long)]
     quick: bool,
-    /// Only loads whose names contain this, such as "put, 256", "idle", "real", "one reply" or "watchers". Can be repeated.
+    /// Only loads whose names contain this, such as "put, 256", "idle", "real", "one reply" or "watchers".
+    /// Can be repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Leave out the other store.
     #[arg(long)]
     system: Option<System>,
-    /// Use neither TLS nor logins, as a build before 0.1.7 requires. Aspen's members still encrypt their own traffic.
+    /// Use neither TLS nor logins, as a build before 0.1.7 requires. Aspen's members still encrypt their own
+    /// traffic.
     #[arg(long)]
     plain: bool,
     /// Report only rates and latencies, which saves the wait for a checkpoint after each load.
@@ -70,13 +75,15 @@ struct Arguments {
     /// How often each load runs on each store [default: 5; 1 for steady loads, growth, leases and --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     rounds: Option<u64>,
-    /// Seconds of each load that has no count; idle takes five times as many, and steady loads ten times [default: 4; 2 with --quick].
+    /// Seconds of each load that has no count; idle takes five times as many, and steady loads ten times
+    /// [default: 4; 2 with --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Steps of growth [default: 10; 2 with --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     steps: Option<u64>,
-    /// Objects that are created, listed or updated [default: 40000; 10000 with --quick; 2000 with --instructions].
+    /// Objects that are created, listed or updated [default: 40000; 10000 with --quick; 2000 with
+    /// --instructions].
     #[arg(long, value_parser = value_parser!(u64).range(IN_FLIGHT as u64..))]
     objects: Option<u64>,
     /// Events that the 1,000 watchers get [default: 500; 200 with --quick].
@@ -231,8 +238,8 @@ impl Arguments {
             return callgrind::launcher(dir);
         }
         let Some(delay_ms) = self.sync_delay_ms else { return Vec::new() };
-        // A preloaded library would not reach etcd, which bypasses libc. strace stops a new thread at every call until
-        // its first traced one, so two calls that threads begin with are traced too.
+        // A preloaded library would not reach etcd, which bypasses libc. strace stops a new thread at every
+        // call until its first traced one, so two calls that threads begin with are traced too.
         let strace = format!(
             "strace --daemonize --follow-forks --seccomp-bpf --output=/dev/null \
              --trace=fsync,fdatasync,set_robust_list,sigaltstack --inject=fsync,fdatasync:delay_exit={delay_ms}ms"

@@ -44,7 +44,8 @@ const LOADS: [Load; 7] = [
 #[derive(Parser)]
 #[command(name = "profile.sh")]
 struct Arguments {
-    /// Only loads whose names contain this, such as "put, 256", "create", "update" or "watchers". Can be repeated.
+    /// Only loads whose names contain this, such as "put, 256", "create", "update" or "watchers". Can be
+    /// repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Seconds of each load that has no count.

@@ -1,4 +1,5 @@
-//! Finds out whether three members of Aspen survive under a memory limit, and still hold all that was written.
+//! Finds out whether three members of Aspen survive under a memory limit, and still hold all that was
+//! written.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -24,7 +25,8 @@ const STEP_UPDATES: usize = 50_000;
 /// The rest of the largest request is its key and its encoding.
 const LARGEST_VALUE_BYTES: usize = REQUEST_MAX_BYTES - 128;
 
-/// Runs updates, whole lists, the largest request and a backup on three members with a memory limit. It needs root.
+/// Runs updates, whole lists, the largest request and a backup on three members with a memory limit. It needs
+/// root.
 ///
 /// The script sets --aspen and --data-dir, and reads relative paths from the repository's root.
 #[derive(Parser)]

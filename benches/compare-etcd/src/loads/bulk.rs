@@ -1,4 +1,5 @@
-//! One client saturates the cluster with large values, while another reads, writes and renews a lease at the same member.
+//! One client saturates the cluster with large values, while another reads, writes and renews a lease at the
+//! same member.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -36,7 +37,8 @@ impl Member {
     }
 }
 
-/// Returns the timing of the large puts, and the other client's results. Any error, or the end of the lease, fails the load.
+/// Returns the timing of the large puts, and the other client's results. Any error, or the end of the lease,
+/// fails the load.
 pub async fn run(writer: Client, mut other: Client, count: u64) -> anyhow::Result<(Timed, Figures)> {
     let bulk = [writer];
     let values = Values::random(BULK_VALUE_BYTES..BULK_VALUE_BYTES + 1);
@@ -77,7 +79,8 @@ pub async fn run(writer: Client, mut other: Client, count: u64) -> anyhow::Resul
     Ok((timed, [(Figure::GetP99, gets), (Figure::PutP99, puts), (Figure::RenewalP99, renewals)].into()))
 }
 
-/// Whether a saturated etcd has ended the stream of renewals. Its clients open another, and the time counts as latency.
+/// Whether a saturated etcd has ended the stream of renewals. Its clients open another, and the time counts
+/// as latency.
 fn is_behind(error: &etcd_client::Error) -> bool {
     error.to_string().contains("waiting for the applied index took too long")
 }

@@ -22,7 +22,8 @@ pub const PAGE_OBJECTS: i64 = 500;
 /// Objects of the list that runs alone.
 pub const LISTED_OBJECTS: u64 = 10_000;
 
-/// Puts in flight while a store is filled. That keeps it busy, and is little enough for a slow disk's timeouts.
+/// Puts in flight while a store is filled. That keeps it busy, and is little enough for a slow disk's
+/// timeouts.
 const FILL_IN_FLIGHT: usize = 2_048;
 
 /// The values of one transaction that fills a store. The rest of a request is left to their keys.
@@ -118,7 +119,8 @@ impl Objects {
         Ok(())
     }
 
-    /// All objects, as they were acknowledged so far. The values must be real ones, because random ones are not kept.
+    /// All objects, as they were acknowledged so far. The values must be real ones, because random ones are
+    /// not kept.
     pub fn expected(&self) -> Expected<'_> {
         self.expected_under(self.prefix.to_owned())
     }
@@ -134,8 +136,8 @@ impl Objects {
         Expected::new(prefix, rows)
     }
 
-    /// Updates random objects while a watcher at each node gets each change with the previous value. The load ends when
-    /// the watchers have all events.
+    /// Updates random objects while a watcher at each node gets each change with the previous value. The load
+    /// ends when the watchers have all events.
     pub async fn update(&self, clients: &[Client], until: Until) -> anyhow::Result<Timed> {
         let options = WatchOptions::new().with_prefix().with_prev_key();
         let watches = clients.iter().map(|client| watch(client, self.prefix, options.clone()));

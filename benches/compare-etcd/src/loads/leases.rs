@@ -50,7 +50,8 @@ impl Step {
                 .await
             }
             Self::KeepAlive => {
-                // This client library ties a stream to one lease, so each stream renews its lease again and again.
+                // This client library ties a stream to one lease, so each stream renews its lease again and
+                // again.
                 let streams = workers.zip(1..).map(async |(mut client, id)| client.keep_alive(id).await);
                 drive(try_join_all(streams).await?, Until::Count(LEASES), async |(keeper, answers), _| {
                     keeper.keep_alive().await?;

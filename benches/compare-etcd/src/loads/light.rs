@@ -1,4 +1,5 @@
-//! Light writes, which show what background work costs the clients: a few each update an object, and then pause.
+//! Light writes, which show what background work costs the clients: a few each update an object, and then
+//! pause.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -26,7 +27,8 @@ pub struct LightWrites {
 }
 
 impl LightWrites {
-    /// Writes until the work is done, and for at least one [`WINDOW`]. Also returns the work's result and its time.
+    /// Writes until the work is done, and for at least one [`WINDOW`]. Also returns the work's result and its
+    /// time.
     pub async fn beside<T>(
         objects: &Objects,
         clients: &[Client],

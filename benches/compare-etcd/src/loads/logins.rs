@@ -10,7 +10,8 @@ const IN_FLIGHT: usize = 12;
 
 pub const KEY: &str = "compare/setting";
 
-/// What a client of Aspen logs in with. etcd has no client tokens, so its clients send a password in both cases.
+/// What a client of Aspen logs in with. etcd has no client tokens, so its clients send a password in both
+/// cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credential {
     Token,

@@ -47,7 +47,8 @@ impl Access {
 pub struct Accounts {
     /// The administrator finds the leader, and compacts the history.
     pub admin: Access,
-    /// The program sends the loads. It may use all keys, and is no administrator, so its permissions are checked.
+    /// The program sends the loads. It may use all keys, and is no administrator, so its permissions are
+    /// checked.
     pub program: Access,
     /// A user with a password and the program's permissions, if the cluster has one.
     pub user: Option<Access>,

@@ -45,8 +45,8 @@ impl Launch {
     }
 }
 
-/// Starts the cluster of `docs/operating/secured-cluster.md`: three members with one secret, and a program with a
-/// client token. The members end with the returned handles.
+/// Starts the cluster of `docs/operating/secured-cluster.md`: three members with one secret, and a program
+/// with a client token. The members end with the returned handles.
 pub async fn start_secured(launch: &Launch, dir: &Path) -> anyhow::Result<(Vec<Process>, Nodes)> {
     let secret_file = dir.join("cluster-secret");
     write_private(&secret_file, &random_secret()?)?;
@@ -236,7 +236,8 @@ impl Cluster for AspenCluster {
         self.learners += 1;
         let number = self.nodes.len() + self.learners;
         let node = self.start_node(number).await?;
-        // The command gives up on a long transfer, which continues. Repeated for a member, it succeeds at once.
+        // The command gives up on a long transfer, which continues. Repeated for a member, it succeeds at
+        // once.
         let add = ["member", "add-learner", &node.ticket];
         until_ok("a node is added", || self.aspen(&add)).await?;
         let data_dir = Self::data_dir(&self.dir, number);

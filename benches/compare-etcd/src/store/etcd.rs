@@ -20,13 +20,15 @@ const QUOTA_BYTES: u64 = 8 << 30;
 /// With this flag, the members encrypt their traffic, as those of Aspen always do.
 const PEER_TLS_FLAG: &str = "--peer-cert-file";
 
-/// If gRPC shares a TLS port with HTTP, etcd serves it through Go's slower HTTP/2 server. This flag separates them.
+/// If gRPC shares a TLS port with HTTP, etcd serves it through Go's slower HTTP/2 server. This flag separates
+/// them.
 const HTTP_PORT_FLAG: &str = "--listen-client-http-urls";
 
 /// The administrator's login must outlast the longest load, during which it sends nothing.
 const LOGIN_TTL_S: u64 = 86_400;
 
-/// The key is of the kind that Aspen's `auto_tls` has. etcd's own `--auto-tls` would choose the far slower P-521.
+/// The key is of the kind that Aspen's `auto_tls` has. etcd's own `--auto-tls` would choose the far slower
+/// P-521.
 const CERTIFICATE_ARGUMENTS: &str = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=etcd \
     -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out certificate.pem";
 

@@ -1,4 +1,5 @@
-//! The clients at one site, for Aspen and etcd alike. The scenarios in `tests/e2e/across-sites` run it, and read its lines of JSON.
+//! The clients at one site, for Aspen and etcd alike. The scenarios in `tests/e2e/across-sites` run it, and
+//! read its lines of JSON.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,7 +25,8 @@ const FILL_CLIENTS: usize = 64;
 struct Arguments {
     #[arg(long, default_value = "http://127.0.0.1:4600")]
     endpoint: String,
-    /// Use TLS with the file ca.pem in this directory, and log in as `app` with the file token as the password.
+    /// Use TLS with the file ca.pem in this directory, and log in as `app` with the file token as the
+    /// password.
     #[arg(long)]
     credentials: Option<PathBuf>,
     /// The start of all keys.

@@ -1,4 +1,5 @@
-//! Measures backups and new members with gigabytes of real values. One cluster of each store grows through all its sizes.
+//! Measures backups and new members with gigabytes of real values. One cluster of each store grows through
+//! all its sizes.
 
 mod report;
 mod stage;
@@ -19,8 +20,8 @@ use site_programs::values::Values;
 use self::report::{ASPEN, ETCD, Report};
 use self::stage::{PREFIX, Stage};
 
-/// Transactions fill etcd with few entries. With its default count, it would keep all of them in memory, and send a new
-/// member its log instead of a snapshot.
+/// Transactions fill etcd with few entries. With its default count, it would keep all of them in memory, and
+/// send a new member its log instead of a snapshot.
 const ETCD_SNAPSHOT_COUNT: u64 = 5_000;
 
 /// Measures a backup and a new member at each size, and light writes beside them.

@@ -1,5 +1,5 @@
-//! Fills a cluster to one size, and measures it. The backup and the new member are compared with what was written, outside
-//! the measured time, and are then deleted.
+//! Fills a cluster to one size, and measures it. The backup and the new member are compared with what was
+//! written, outside the measured time, and are then deleted.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,11 @@
 //! The links between sites, for kernels without netem. `tests/e2e/support/testbed.py` runs it.
 //!
-//! It creates the interfaces `site1` to `siteN`, which the caller moves into the sites' namespaces, and prints an
-//! empty line. It delivers an IPv4 packet to the site whose number is the last byte of the destination address.
+//! It creates the interfaces `site1` to `siteN`, which the caller moves into the sites' namespaces, and
+//! prints an empty line. It delivers an IPv4 packet to the site whose number is the last byte of the
+//! destination address.
 //!
-//! Each line on standard input is a command for one direction of a link. The reply is a line with the bytes that
-//! have arrived that way. The program ends with its input.
+//! Each line on standard input is a command for one direction of a link. The reply is a line with the bytes
+//! that have arrived that way. The program ends with its input.
 //!
 //! ```text
 //! FROM TO                                                       changes nothing
@@ -30,8 +31,8 @@ const MTU_BYTES: u16 = 1_500;
 const SITE_AT: usize = 19;
 /// The packets that are read from one site before others get their turn.
 const BATCH_PACKETS: usize = 256;
-/// With this much under way, the program works in steps of [`BULK_STEP`], since waking for each packet costs more
-/// than carrying it.
+/// With this much under way, the program works in steps of [`BULK_STEP`], since waking for each packet costs
+/// more than carrying it.
 const BULK_BYTES: usize = 128 * 1_024;
 const BULK_STEP: Duration = Duration::from_micros(400);
 
@@ -58,7 +59,8 @@ impl Network {
         Ok(network)
     }
 
-    /// Waits for a packet, an arrival or a command. Returns the sites that have sent, and whether there is input.
+    /// Waits for a packet, an arrival or a command. Returns the sites that have sent, and whether there is
+    /// input.
     fn wait(&self) -> anyhow::Result<(Vec<u8>, bool)> {
         if self.links.values().map(Link::under_way_bytes).sum::<usize>() > BULK_BYTES {
             std::thread::sleep(BULK_STEP);
