@@ -104,6 +104,7 @@ async fn status_begins_with_the_lost_members_and_what_to_do() {
 async fn a_node_that_is_kept_out_of_its_cluster_does_not_blame_the_others() {
     let mut reply = with_a_member_down("no_leader");
     reply["detail"] = json!("a finding; a remedy");
+    reply["nodes"][0]["report"]["vitals"]["findings"][0]["code"] = json!("node_diverged");
     let text = printed(&reply, &["status"]).await;
     assert!(text.contains("(a finding; a remedy)") && !text.contains("warning"), "{text}");
 }
