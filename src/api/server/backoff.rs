@@ -16,19 +16,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aspen_access::connection_limit::Source;
-use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::HTTP2_PREFACE;
 use super::frames::HEADERS;
 
-/// The most redials that are served at a time. Each lasts two seconds, so they cost eight handshakes a
-/// second.
-const REDIALS_MAX_COUNT: usize = 16;
-
-const _: () = assert!(REDIALS_MAX_COUNT * 4 <= HTTP_PROBES_MAX_COUNT);
+/// One redial is served in this time. Its client then starts its backoff from the beginning, which costs the
+/// node about eight more handshakes.
+///
+/// A limit on concurrent redials would not do. On a slow machine, newer connections evict each served one at
+/// once, so all would be served in turn, and no client would back off.
+const REDIAL_INTERVAL_MS: u64 = 1_000;
 
 /// For how long an address's connections count as redials. gRPC reaches its longest pause in half of this
 /// time.
@@ -48,7 +47,7 @@ const BEFORE_REQUEST_MAX_BYTES: usize = 1_024;
 pub(super) struct Backoff {
     /// When the node last closed such a connection from each address.
     closed_at: Mutex<HashMap<Source, Instant>>,
-    redials: Semaphore,
+    next_redial_at: Mutex<Instant>,
 }
 
 /// A connection that is served. Dropping it records that the node has closed it, unless its client did so.
@@ -56,12 +55,11 @@ pub(super) struct Admitted<'a> {
     backoff: &'a Backoff,
     source: Source,
     is_closed_by_client: bool,
-    _redial: Option<SemaphorePermit<'a>>,
 }
 
 impl Backoff {
     pub(super) fn new() -> Self {
-        Self { closed_at: Mutex::default(), redials: Semaphore::new(REDIALS_MAX_COUNT) }
+        Self { closed_at: Mutex::default(), next_redial_at: Mutex::new(Instant::now()) }
     }
 
     /// Returns `None` if the caller must close the connection without sending anything. `received` has the
@@ -72,13 +70,22 @@ impl Backoff {
         read: &mut (impl AsyncRead + Unpin),
         received: &mut Vec<u8>,
     ) -> Option<Admitted<'_>> {
-        let is_redial = self.is_redial(source);
-        let redial = if is_redial { self.redials.try_acquire().ok() } else { None };
-        if is_redial && redial.is_none() {
+        if self.is_redial(source) && !self.take_turn() {
             let allowed = Duration::from_millis(EARLY_REQUEST_TIMEOUT_MS);
             timeout(allowed, await_request(read, received)).await.ok()?.ok()?;
         }
-        Some(Admitted { backoff: self, source, is_closed_by_client: false, _redial: redial })
+        Some(Admitted { backoff: self, source, is_closed_by_client: false })
+    }
+
+    /// Returns whether a redial may be served now, and if so makes the next one wait.
+    fn take_turn(&self) -> bool {
+        let mut next_at = self.next_redial_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if now < *next_at {
+            return false;
+        }
+        *next_at = now + Duration::from_millis(REDIAL_INTERVAL_MS);
+        true
     }
 
     fn is_redial(&self, source: Source) -> bool {
@@ -154,15 +161,17 @@ mod tests {
     async fn only_redials_without_a_request_are_refused_and_their_address_is_forgotten() {
         let backoff = Backoff::new();
         drop(dial(&backoff, 1, SETTINGS).await.unwrap());
-        let redials = (0..REDIALS_MAX_COUNT).map(|_| dial(&backoff, 1, SETTINGS));
-        let served = futures::future::join_all(redials).await;
-        assert!(served.iter().all(Option::is_some));
-        assert!(dial(&backoff, 1, SETTINGS).await.is_none());
+        for _ in 0..2 {
+            tokio::time::advance(Duration::from_millis(REDIAL_INTERVAL_MS)).await;
+            drop(dial(&backoff, 1, SETTINGS).await.expect("one redial is served"));
+            assert!(dial(&backoff, 1, SETTINGS).await.is_none(), "an eviction gives the next redial no turn");
+        }
         assert!(dial(&backoff, 1, &[SETTINGS, REQUEST].concat()).await.is_some());
         for _ in 0..2 {
             dial(&backoff, 2, SETTINGS).await.expect("a gRPC probe is served").note_closed_by_client();
         }
         tokio::time::advance(Duration::from_millis(REDIAL_SOURCE_TTL_MS)).await;
+        assert!(backoff.take_turn());
         assert!(dial(&backoff, 1, SETTINGS).await.is_some());
     }
 
