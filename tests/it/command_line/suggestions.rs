@@ -112,7 +112,7 @@ fn commands_are_found_and_their_mistakes_too() {
         assert_eq!(mistake(right), None, "{right}");
     }
     for wrong in
-        ["aspen member delete {id}", "aspen get KEY --prefix", "aspen backup --check", "aspen-node --join"]
+        ["aspen member erase {id}", "aspen get KEY --prefix", "aspen backup --check", "aspen-node --join"]
     {
         assert!(mistake(wrong).is_some(), "{wrong}");
     }
