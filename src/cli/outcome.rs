@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Write};
 
 use aspen_client::{KvClient, WriteCounts};
 
-use crate::args::{ClientCommand, Command, LeaseCommand, TicketCommand};
+use crate::args::{ClientCommand, Command, LeaseCommand, NodeCommand, TicketCommand};
 use crate::error::{CliError, Exit};
 use crate::signals::{Caught, Signals};
 
@@ -78,6 +78,9 @@ impl Write for Stdout<'_> {
 pub(super) enum Writing {
     /// The command makes at most one change, and leaves signals to this module.
     Once,
+    /// The command sends one change at once, and prints only after its acknowledgement. The client does not
+    /// count the request as a write, because repeating it is harmless.
+    Uncounted,
     /// The command has several steps. It catches signals, and says itself how far it has come.
     InSteps,
     /// The command's writes, such as those of a lock, are not its result.
@@ -91,6 +94,13 @@ impl Writing {
                 Self::InSteps
             }
             Command::Backup(_) | Command::Bench(_) | Command::Elect(_) | Command::Lock(_) => Self::Incidental,
+            Command::Lease(LeaseCommand::Grant { .. })
+            | Command::Node(
+                NodeCommand::Snapshot { .. }
+                | NodeCommand::CompactFiles { .. }
+                | NodeCommand::Elect { .. }
+                | NodeCommand::LogFilter { .. },
+            ) => Self::Uncounted,
             _ => Self::Once,
         }
     }
@@ -102,13 +112,21 @@ impl Writing {
         client: &KvClient,
         command: impl Future<Output = Result<Exit, CliError>>,
     ) -> (Result<Exit, CliError>, Option<Caught>) {
+        let signals = if self == Self::Uncounted { Signals::catch().ok() } else { None };
+        let signal = async {
+            match signals {
+                Some(mut signals) => Some(signals.next().await),
+                None if self == Self::Once => signal_during_write(client).await,
+                None => None,
+            }
+        };
         tokio::select! {
             biased;
             result = command => {
                 let writes = *client.write_counts().borrow();
                 (result.map_err(|error| self.explain(error, writes)), None)
             }
-            Some(caught) = signal_during_write(client), if self == Self::Once => {
+            Some(caught) = signal => {
                 (Err(CliError::RequestInterrupted), Some(caught))
             }
         }
@@ -122,7 +140,7 @@ impl Writing {
             }
             _ => false,
         };
-        if follows_the_change && writes.acknowledged > 0 {
+        if follows_the_change && (writes.acknowledged > 0 || self == Self::Uncounted) {
             CliError::AfterApplied(Box::new(error))
         } else {
             error

@@ -12,6 +12,7 @@ use crate::support::programs;
 fn failed_output_neither_hides_a_failure_nor_denies_a_write() {
     let user = User::of_serving_node();
     user.runs("aspen put a stored > /dev/full", 5, "the request was applied");
+    user.runs("aspen lease grant 600 > /dev/full", 5, "the request was applied");
     user.runs("aspen get a", 0, "stored");
     user.runs("aspen --json del a > /dev/full", 5, r#""applied":true"#);
     assert!(!user.runs("aspen status > /dev/full", 2, "cannot write").contains("applied"));
@@ -26,10 +27,23 @@ fn failed_output_neither_hides_a_failure_nor_denies_a_write() {
 
 #[test]
 fn interrupted_write_says_that_its_outcome_is_unknown() {
+    for command in [
+        "lease revoke 7",
+        "lease grant 600",
+        "node snapshot 1",
+        "node compact-files 1",
+        "node elect 1",
+        "node log-filter 1 info",
+    ] {
+        assert_unknown_after_signal(command);
+    }
+}
+
+fn assert_unknown_after_signal(command: &str) {
     let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = unresponsive.local_addr().unwrap().to_string();
     let mut aspen = programs::aspen();
-    aspen.args(["--addr", &address, "lease", "revoke", "7"]);
+    aspen.args(["--addr", &address]).args(command.split(' '));
     let child = aspen.stderr(Stdio::piped()).spawn().unwrap();
     let (mut request, _) = unresponsive.accept().unwrap();
     request.read_exact(&mut [0]).unwrap();
