@@ -1,6 +1,7 @@
 //! `aspen history`: lists past changes of keys, from the cluster, a backup chain or a single backup.
 
 mod listing;
+mod start_values;
 
 use aspen_backup::Error;
 use aspen_backup::chain::is_chain;
@@ -78,7 +79,7 @@ async fn of_cluster(
         listed => listed?,
     }
     let start = match listing.start_of_diff() {
-        Some(revision) => Some(read_start(client, range, revision).await?),
+        Some(revision) => Some(Box::pin(prepare_diff(listing, client, range, revision)).await?),
         None => None,
     };
     listing.print_held(start).await?;
@@ -88,6 +89,25 @@ async fn of_cluster(
         );
     }
     Ok(())
+}
+
+/// Gives `listing` the first values of the changed keys if they are few. Otherwise, the returned rows have
+/// them.
+async fn prepare_diff<'c>(
+    listing: &mut Listing<'_, '_>,
+    client: &'c KvClient,
+    range: &KeyRange,
+    revision: Revision,
+) -> Result<Rows<'c>, CliError> {
+    let keys = std::mem::take(&mut listing.changed_keys);
+    // Reading one key finds the revision that a compaction has left readable.
+    let first = KeyRange::key(keys.first().expect("a diff has a change").clone());
+    let start = read_start(client, &first, revision).await?;
+    let Some(values) = start_values::read(client, keys, start.revision()).await? else {
+        return Ok(read_start(client, range, revision).await?);
+    };
+    listing.start_values = values;
+    Ok(start)
 }
 
 /// Reads the keys at `revision`, or else at the next one. A compaction keeps the changes of its own revision,

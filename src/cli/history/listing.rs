@@ -4,14 +4,16 @@
 //!
 //! A listing that lacks some of the requested changes says so on the standard error, also with `--json`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use aspen_backup::history::{Change, Event, PreviousValues, Window};
 use aspen_backup::rows::Rows;
 use aspen_model::Revision;
 use aspen_model::json::PastChangeForm;
+use bytes::Bytes;
 use serde::Serialize;
 
+use super::start_values::KEYS_MAX_COUNT;
 use crate::args::{HistoryArgs, Moment};
 use crate::colour::{BAD, FAINT, GOOD};
 use crate::diff;
@@ -30,6 +32,10 @@ pub(super) struct Listing<'a, 't> {
     complete_after: Revision,
     /// With `--diff`, all changes are held here until the last one is read.
     previous: PreviousValues,
+    /// With `--diff`, the changed keys are collected until they exceed [`KEYS_MAX_COUNT`].
+    pub(super) changed_keys: BTreeSet<Bytes>,
+    /// The value of each key before its first change, if it was read in advance.
+    pub(super) start_values: BTreeMap<Bytes, Bytes>,
     /// With `--limit`, the newest changes so far are held here.
     newest: VecDeque<Change>,
     /// The reasons why the listing is incomplete.
@@ -56,6 +62,8 @@ impl<'a, 't> Listing<'a, 't> {
             has_cut_values: false,
             complete_after: Revision(0),
             previous: PreviousValues::default(),
+            changed_keys: BTreeSet::new(),
+            start_values: BTreeMap::new(),
             newest: VecDeque::new(),
             warnings: Vec::new(),
         }
@@ -85,6 +93,9 @@ impl<'a, 't> Listing<'a, 't> {
                 }
                 let change = Change::new(row, time_ms);
                 if self.args.diff {
+                    if self.changed_keys.len() <= KEYS_MAX_COUNT {
+                        self.changed_keys.insert(change.row.key.clone());
+                    }
                     self.previous.add(change)?;
                 } else {
                     self.print_or_hold(change)?;
@@ -123,7 +134,12 @@ impl<'a, 't> Listing<'a, 't> {
         Ok(())
     }
 
-    fn print_or_hold(&mut self, change: Change) -> Result<(), CliError> {
+    fn print_or_hold(&mut self, mut change: Change) -> Result<(), CliError> {
+        if change.is_previous_known
+            && let Some(value) = self.start_values.remove(&change.row.key)
+        {
+            change.previous = Some(value);
+        }
         let Some(limit) = self.args.limit else { return self.print(&change) };
         if self.newest.len() == limit.get() {
             self.newest.pop_front();

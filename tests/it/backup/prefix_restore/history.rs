@@ -44,6 +44,14 @@ async fn diff_and_limit_are_the_same_from_the_cluster_and_from_a_chain() {
 }
 
 #[tokio::test]
+async fn diff_uses_the_start_value_only_for_the_first_change_of_each_key() {
+    let store = Store::start(&[]).await;
+    store.put("a=1 b=2 c=3 c=4 a=5 c=6 d=7");
+    let expected = json!([["c", "3", "4"], ["a", "1", "5"], ["c", "4", "6"], ["d", null, "7"]]);
+    assert_eq!(changes(&store, "--from 5 --diff").0, expected);
+}
+
+#[tokio::test]
 async fn period_needs_no_key_and_admits_a_compaction() {
     let store = Store::start(&[]).await;
     wait_until("revisions have times", || store.node().get("/revision").status == 200);
