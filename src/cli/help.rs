@@ -73,15 +73,17 @@ pub(super) fn template() -> String {
     ["{about}", "{usage-heading} {usage}", COMMANDS, "Global options:\n{options}{after-help}"].join("\n\n")
 }
 
-/// Wraps the help that clap has rendered. Examples stay on one line, so that they can be pasted.
+/// Wraps the help that clap has rendered. Examples continue after a backslash, so that they can be pasted.
 pub(super) fn fit(help: &str) -> Vec<String> {
     let is_prose = |line: &str| !line.is_empty() && !line.starts_with(' ');
     let mut fitted = Vec::new();
     let mut lines = help.lines().peekable();
     while let Some(line) = lines.next() {
-        let is_example = ["  aspen ", "  aspen-node ", "    \""].iter().any(|start| line.starts_with(start));
-        if is_example || width(line) <= WIDTH_COLUMNS {
+        let is_example = ["  aspen ", "  aspen-node "].iter().any(|start| line.starts_with(start));
+        if line.starts_with("    \"") || width(line) <= WIDTH_COLUMNS {
             fitted.push(line.to_owned());
+        } else if is_example {
+            fitted.extend(wrap_example(line));
         } else if is_prose(line) {
             let mut paragraph = vec![line];
             while let Some(next) = lines.next_if(|next| is_prose(next)) {
@@ -93,6 +95,23 @@ pub(super) fn fit(help: &str) -> Vec<String> {
         }
     }
     fitted
+}
+
+/// Breaks a shell command before its flags.
+fn wrap_example(example: &str) -> Vec<String> {
+    let mut parts = example.split(" --");
+    let mut lines = Vec::new();
+    let mut line = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        if width(&format!("{line} --{part} \\")) > WIDTH_COLUMNS {
+            lines.push(format!("{line} \\"));
+            line = " ".repeat(3);
+        }
+        line.push_str(" --");
+        line.push_str(part);
+    }
+    lines.push(line);
+    lines
 }
 
 /// Wraps an indented line. If it has a name and a description, two or more spaces separate them.

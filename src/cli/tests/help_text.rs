@@ -23,10 +23,11 @@ fn every_help_fits_a_terminal_and_keeps_its_words() {
     while let Some(mut command) = pending.pop() {
         for text in [command.render_help().to_string(), command.render_long_help().to_string()] {
             let lines = help::fit(&text);
-            assert!(lines.join(" ").split_whitespace().eq(text.split_whitespace()), "{text}");
+            let [pasted, original] = [&lines.join("\n"), &text].map(|help| help.replace("\\\n", ""));
+            assert!(pasted.split_whitespace().eq(original.split_whitespace()), "{text}");
             for line in lines {
-                let is_example = line.starts_with("  aspen ") || line.contains(r#""compare""#);
-                assert!(is_example || line.chars().count() <= 80, "{line}");
+                let is_json = line.contains(r#""compare""#);
+                assert!(is_json || line.chars().count() <= 80, "{line}");
             }
         }
         pending.extend(command.get_subcommands().cloned());
