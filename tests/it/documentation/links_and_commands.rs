@@ -188,8 +188,10 @@ fn mistake(words: &[String]) -> Option<String> {
         if let Some(flag) = word.strip_prefix("--").filter(|flag| !flag.is_empty()) {
             let (name, value) =
                 flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
-            let Some(known) = command.get_arguments().find(|argument| argument.get_long() == Some(name))
-            else {
+            let has_name = |argument: &&clap::Arg| {
+                argument.get_long_and_visible_aliases().is_some_and(|names| names.contains(&name))
+            };
+            let Some(known) = command.get_arguments().find(has_name) else {
                 return Some(format!("`{}` has no --{name}", command.get_name()));
             };
             if known.get_action().takes_values() && value.is_none() {
@@ -227,6 +229,7 @@ fn commands_with_a_mistake_are_found() {
     let mistake = |line: &str| mistake(&shown_commands(&format!("See `{line}`."))[0]);
     assert_eq!(mistake("aspen get key --rev 1 | cat --nonsense"), None);
     assert_eq!(mistake("aspen --addr 127.0.0.1:1 member list"), None);
+    assert_eq!(mistake("aspen history --until 14:10"), None);
     assert!(mistake("aspen member lst").unwrap().contains("lst"));
     assert!(mistake("aspen get key --revision 1").unwrap().contains("--revision"));
     assert!(mistake("aspen-node --dir x").unwrap().contains("--dir"));
