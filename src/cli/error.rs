@@ -123,8 +123,8 @@ pub(super) enum CliError {
     UndoOfEmptyPrefix,
     #[error("found no change of the selected keys in {}; nothing was changed", revisions.describe())]
     NothingToUndo { revisions: Revisions },
-    #[error("{source}; nothing was changed")]
-    CannotUndo { action: &'static str, source: Box<CliError> },
+    #[error("cannot undo {revisions}, which needs the keys from revision {} on: {source}; nothing was changed", revisions.before())]
+    CannotUndo { revisions: Revisions, action: &'static str, source: Box<CliError> },
     #[error("the chain in {} is of another cluster, or of this one before a recovery; nothing was changed", path.display())]
     ForeignChain { path: PathBuf },
     #[error("a later write has changed {} of this undo, starting with {key}; nothing was changed", key_count(*count))]

@@ -34,7 +34,7 @@ pub(super) async fn run(
     reach: &Reach,
     args: UndoArgs,
 ) -> Result<Exit, CliError> {
-    let mut plan = plan(client, terminal, &args).await.map_err(explain)?;
+    let mut plan = plan(client, terminal, &args).await.map_err(|error| explain(error, args.revisions))?;
     if plan.planned() == 0 && plan.tally.sum(&Action::ALL) == 0 {
         return Err(CliError::NothingToUndo { revisions: args.revisions });
     }
@@ -107,7 +107,7 @@ fn read_chain(
 
 /// Adapts an error's advice to `aspen undo`. Some errors are shared with other commands, and their usual
 /// advice does not fit the flags of `aspen undo`.
-fn explain(error: CliError) -> CliError {
+fn explain(error: CliError, revisions: Revisions) -> CliError {
     let action = match &error {
         CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,
         CliError::Client(error) if error.code() == "permission_denied" => PERMISSION_ACTION,
@@ -117,5 +117,5 @@ fn explain(error: CliError) -> CliError {
         CliError::Backup(Error::RevisionNotReached { .. }) => NOT_REACHED_ACTION,
         _ => return error,
     };
-    CliError::CannotUndo { action, source: Box::new(error) }
+    CliError::CannotUndo { revisions, action, source: Box::new(error) }
 }

@@ -189,7 +189,7 @@ impl CliError {
             }
             Self::UndoOfEmptyPrefix => ("empty_prefix", "name a prefix, or omit it to undo all keys"),
             Self::NothingToUndo { .. } => ("no_such_key", "find the revision with `aspen history`"),
-            Self::CannotUndo { action, source } => {
+            Self::CannotUndo { action, source, .. } => {
                 let action = (*action).to_owned();
                 return ErrorBody { message: self.to_string(), action, ..source.body() };
             }

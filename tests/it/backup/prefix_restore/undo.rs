@@ -238,6 +238,7 @@ async fn range_across_a_hole_a_compaction_or_a_full_restore_is_refused() {
     other.expect(&foreign, 2, &["another cluster"]);
     for (words, code, part) in [
         ("5..6", 4, "compacted"),
+        ("5..6", 4, "cannot undo 5..6, which needs the keys from revision 4 on"),
         ("3..6 --backup chain/", 2, "missing"),
         ("5 --backup chain/", 2, "intact chains"),
         ("6 --backup all.aspen", 2, "single backup"),
