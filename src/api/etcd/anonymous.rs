@@ -63,7 +63,12 @@ pub(super) async fn grpc(
         if etcd.is_cut_off() {
             cut_off::admit(&etcd, method, &sender, message.clone()).await?;
         }
-        let Answered::Whole(answer, _) = calls::call(&etcd, method, &sender, message).await? else {
+        let answered = if method.kind == Kind::LogsIn {
+            cut_off::log_in(&etcd, method, &sender, message).await?
+        } else {
+            calls::call(&etcd, method, &sender, message).await?
+        };
+        let Answered::Whole(answer, _) = answered else {
             panic!("a method without credentials returned keys");
         };
         Ok(stream::iter([Ok(Outgoing::Whole(Bytes::copy_from_slice(answer.message())))]).boxed())

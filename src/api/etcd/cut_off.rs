@@ -7,14 +7,16 @@
 //! # Invariants
 //! - A call is refused with [`Refusal::no_connection`] only before its handler has begun, because the client
 //!   repeats it even if it writes. No error of a handler becomes that refusal: a lock, for example, may fail
-//!   after its first write.
+//!   after its first write. The only exception is a failed login, which writes nothing.
 //! - Without `hasleader`, a call that this member can serve alone is never refused.
 
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use aspen_access::looks_like_client_token;
 use aspen_model::messages::etcdserverpb::{AuthenticateRequest, MemberListRequest};
-use aspen_model::{ROOT, RangeRequest, TxnRequest};
+use aspen_model::{AuthError, KvError, ROOT, RangeRequest, TxnRequest};
+use aspen_store::mutex::lock_anyway;
 use aspen_store::mvcc::tight::Tight;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -22,9 +24,9 @@ use prost::Message;
 use tonic::Status;
 
 use super::framing::Messages;
-use super::method::Method;
+use super::method::{Answered, Method};
 use super::outgoing::Outgoing;
-use super::{Credentials, Etcd};
+use super::{Credentials, Etcd, calls};
 use crate::admission::elements::IN_TASK_MAX_FIELDS;
 use crate::middleware::Kind;
 use crate::middleware::stream_end::until;
@@ -55,11 +57,41 @@ pub(super) async fn admit(
     if !etcd.is_cut_off() {
         return Ok(());
     }
+    Err(elsewhere(sender))
+}
+
+/// Runs a login. If it fails while this member is cut off, the client is sent elsewhere, because the majority
+/// may have changed the password. The connection remembers that login, so that the client's 100 attempts cost
+/// only one hash. Any other guess still costs a complete hash.
+pub(super) async fn log_in(
+    etcd: &Etcd,
+    method: &Arc<Method>,
+    sender: &Credentials,
+    message: Bytes,
+) -> Result<Answered, Refusal> {
+    static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+    let mac = blake3::keyed_hash(&KEY, &message);
+    let failed_login = &sender.connection.failed_login;
+    let is_repeated = *lock_anyway(failed_login) == Some(mac);
+    if !is_repeated || !etcd.is_cut_off() {
+        let outcome = calls::call(etcd, method, sender, message).await;
+        let is_wrong = matches!(outcome, Err(Refusal::Kv(KvError::Auth(AuthError::BadPassword))));
+        let is_in_doubt = is_wrong && etcd.is_cut_off();
+        *lock_anyway(failed_login) = is_in_doubt.then_some(mac);
+        if !is_in_doubt {
+            return outcome;
+        }
+    }
+    tokio::time::sleep(Duration::from_millis(HOLD_MS)).await;
+    Err(elsewhere(sender))
+}
+
+fn elsewhere(sender: &Credentials) -> Refusal {
     if sender.needs_leader {
-        return Err(no_leader());
+        return no_leader();
     }
     let reason = "this member reaches no leader, and has not run the call; repeat it on another member";
-    Err(Refusal::no_connection(reason.to_owned()))
+    Refusal::no_connection(reason.to_owned())
 }
 
 /// Whether a unary call needs a leader. A request that cannot be decoded here is left to its handler.

@@ -134,6 +134,8 @@ pub(crate) struct Connection {
     /// is reached. While a login holds the permit, an unauthenticated HTTP/2 connection is not closed at its
     /// timeout.
     pub(crate) login: Arc<Semaphore>,
+    /// A MAC of this connection's last login, if that login failed while the member was cut off.
+    pub(crate) failed_login: Mutex<Option<blake3::Hash>>,
     pub(crate) health_calls: Arc<Semaphore>,
     /// How many bytes of this connection's allowance its calls are using. The allowance is the memory that
     /// was reserved for those calls when the connection was accepted.
@@ -237,6 +239,7 @@ impl Connection {
             is_for_probe,
             operator_slot: Arc::default(),
             login: Arc::new(Semaphore::new(1)),
+            failed_login: Mutex::default(),
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             used_allowance_bytes: Arc::default(),
             needs_read_ahead: CancellationToken::new(),

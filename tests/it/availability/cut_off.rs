@@ -217,11 +217,14 @@ async fn a_known_user_logs_in_on_a_cut_off_member() {
     node.post("/v3/auth/user/add", &json!({"name": "root", "password": "password"})).ok();
     node.post("/v3/auth/user/grant", &json!({"user": "root", "role": "root"})).ok();
     node.post("/v3/auth/enable", &json!({})).ok();
+    let other = || AuthenticateRequest { password: "other".to_owned(), ..login("root") };
+    assert!(call(addr, LOGIN, other()).await.contains("authentication failed"));
     kill_peers(&mut cluster, leader);
     eventually("an unknown user is sent elsewhere", async || {
         call(addr, LOGIN, login("new")).await == ELSEWHERE
     })
     .await;
+    assert_eq!(call(addr, LOGIN, other()).await, ELSEWHERE, "the majority may know this password");
     assert_eq!(call(addr, LOGIN, login("root")).await, OK);
 }
 
