@@ -64,12 +64,14 @@ impl SelfCheck {
         let disk = self.replica.disk();
         let now = Instant::now();
         let is_full = matches!(disk.status(now).state, DiskState::Full | DiskState::Exhausted);
+        let without_inodes = dir.filter(|dir| is_full && statvfs::lacks_inodes(dir));
         let findings = [
             self.certificate.as_ref().and_then(|check| check.finding(&node)),
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
-            dir.filter(|dir| is_full && statvfs::lacks_inodes(dir)).map(|dir| no_inodes(&node, dir)),
+            without_inodes.map(|dir| no_inodes(&node, dir)),
             match disk.refusal(now) {
+                Some(_) if without_inodes.is_some() => Some(no_inodes_for_data(&node)),
                 Some(refusal) => Some(no_disk_space(&node, disk.medium(), refusal, dir)),
                 None if is_full => dir.and_then(|dir| kept_copies_on_full_disk(&node, dir)),
                 None => dir.and_then(|dir| kept_copies(&node, dir)),
@@ -174,14 +176,23 @@ fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })
 }
 
+/// Like `no_disk_space`, for a disk that lacks inodes. The code is the same, because the leader acts on it.
+fn no_inodes_for_data(node: &str) -> Finding {
+    let message = format!("node {node} cannot take the leader's data, because its disk lacks inodes");
+    let action = "free inodes on its disk. It then catches up by itself";
+    Finding::new(Severity::Warning, NO_DISK_SPACE, message, action)
+}
+
 /// The finding that this node lacks the disk space for the leader's data. The message omits the current free
 /// space, because the finding would otherwise be logged again whenever that number changes.
 fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>) -> Finding {
-    let message = format!(
-        "node {node} cannot take the leader's data, because its {medium} lacks space: it needs up to {}, in addition to {} that are reserved",
-        ByteSize(refusal.needed_bytes),
-        ByteSize(refusal.kept_bytes)
-    );
+    let kept = ByteSize(refusal.kept_bytes);
+    let need = match refusal.needed_bytes {
+        0 => format!("it needs more than the {kept} that are reserved"),
+        bytes => format!("it needs up to {}, in addition to {kept} that are reserved", ByteSize(bytes)),
+    };
+    let message =
+        format!("node {node} cannot take the leader's data, because its {medium} lacks space: {need}");
     let action = dir.and_then(set_aside_advice);
     let action =
         action.unwrap_or_else(|| format!("free or add space on its {medium}. It then catches up by itself"));
@@ -221,6 +232,13 @@ fn bytes_below(path: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusal_of_an_empty_entry_names_only_the_reserve() {
+        let refusal = NoSpace { free_bytes: 0, kept_bytes: 1_024, needed_bytes: 0 };
+        let message = no_disk_space("3", "disk", refusal, None).message;
+        assert!(message.contains("it needs more than the 1.0 KiB"), "{message}");
+    }
 
     #[test]
     fn a_refusal_advises_deleting_only_the_copies_from_before_a_healing() {
