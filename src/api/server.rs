@@ -129,6 +129,7 @@ struct Server {
     tls: Option<Tls>,
     backoff: Backoff,
     failed_handshakes: Mutex<LogThrottle>,
+    late_handshakes: Mutex<LogThrottle>,
     withdrawn_certificates: Mutex<LogThrottle>,
     shutdown: CancellationToken,
 }
@@ -149,6 +150,7 @@ pub fn serve(
             tls,
             backoff: Backoff::new(),
             failed_handshakes: Mutex::default(),
+            late_handshakes: Mutex::default(),
             withdrawn_certificates: Mutex::default(),
             shutdown,
         });
@@ -304,6 +306,16 @@ async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Ser
             let mut failed = server.failed_handshakes.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(count) = failed.note(Instant::now()) {
                 tracing::warn!(count, "a TLS handshake with {addr} failed: {error}");
+            }
+            return;
+        }
+        Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut && !known.is_for_probe => {
+            let mut late = server.late_handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(count) = late.note(Instant::now()) {
+                tracing::warn!(
+                    count,
+                    "a TLS handshake with {addr} timed out, so its connection was closed: check the CPU load of this node and of that client, and the network between them"
+                );
             }
             return;
         }

@@ -237,7 +237,9 @@ impl Tls {
         allowed: Duration,
     ) -> io::Result<(TlsStream<TcpStream>, Option<ClientCertificate>)> {
         let began = Instant::now();
-        timeout(allowed, await_handshake(&mut stream)).await??;
+        // A client that sends nothing has begun no handshake, so it is not reported as one that timed out.
+        let first_bytes = timeout(allowed, await_handshake(&mut stream)).await;
+        first_bytes.map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))??;
         let acceptor = self.0.in_force.borrow().acceptor.clone();
         let remaining = allowed.saturating_sub(began.elapsed());
         self.0.handshakes.run(remaining, Box::pin(shake_hands(acceptor, stream))).await

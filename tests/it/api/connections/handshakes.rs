@@ -38,3 +38,18 @@ async fn tls_handshakes_run_beside_the_only_thread_of_the_runtime() {
     let [runtime, all] = [0, 1].map(|index| after[index] - before[index]);
     assert!(4 * runtime < 3 * all, "the runtime's thread took {runtime} of {all} ticks");
 }
+
+#[test]
+fn handshake_that_times_out_is_logged() {
+    let dir = tempfile::tempdir().unwrap();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let cert = write_secret(&dir.path().join("cert"), &certified.cert.pem());
+    let key = write_secret(&dir.path().join("key"), &certified.signing_key.serialize_pem());
+    let mut node = Node::new(1, dir.path(), &["--tls-cert", &cert, "--tls-key", &key]);
+    node.start();
+    let mut stalled = std::net::TcpStream::connect(node.http()).unwrap();
+    // This is the first byte of a TLS handshake.
+    std::io::Write::write_all(&mut stalled, &[0x16]).unwrap();
+    let warning = format!("a TLS handshake with {} timed out", stalled.local_addr().unwrap());
+    wait_until("the node logs the timeout", || node.log().contains(&warning));
+}
