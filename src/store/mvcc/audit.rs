@@ -1,4 +1,4 @@
-//! The audit log, which has one row in [`Table::Meta`] for each audited operation, sorted by time.
+//! The audit log, which has one row in `Table::Meta` for each audited operation, sorted by time.
 //!
 //! # Invariants
 //!
