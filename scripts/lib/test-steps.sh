@@ -194,6 +194,7 @@ declare -A ABOUT_SUITE=(
   [s3]='encrypted backups to SeaweedFS, and restores from it'
   [sites]='voters behind NAT and with host names, whose sites die and move'
   [soak]='clusters that age by years of events and addresses, and then lose members'
+  [tls-clients]='six kinds of TLS clients against auto_tls, through a change of the secret'
 )
 
 # run_suite NAME: runs a suite of tests/e2e, or skips it if it cannot run here. After any other failure of its --check
