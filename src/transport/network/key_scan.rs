@@ -5,6 +5,8 @@
 //! is only a hint. It is trusted only after the node has proved, on a connection to that key, that it knows
 //! the cluster secret.
 
+mod socket;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -52,7 +54,7 @@ pub(crate) async fn scan_all(
 /// Returns the key that the node at `addr` presents, or why there is none.
 pub(super) async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> {
     let any = if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let endpoint = noq::Endpoint::client(SocketAddr::new(any, 0)).map_err(|error| error.to_string())?;
+    let endpoint = socket::bind(SocketAddr::new(any, 0)).await.map_err(|error| error.to_string())?;
     let recorder = Arc::new(KeyRecorder::default());
     let connecting = endpoint.connect_with(client_config(recorder.clone()), addr, "aspen.invalid");
     let ended = tokio::time::timeout(timeout, connecting.map_err(|error| error.to_string())?).await;
