@@ -22,6 +22,7 @@ use crate::error::{CliError, Exit};
 use crate::kv::{bytes, read_input};
 use crate::output::{Terminal, readable};
 use crate::password::SHELL_VARIABLE;
+use crate::signals::Interrupts;
 
 /// The file that the editor opens gets the key's file extension, such as `properties`, if that extension has
 /// at most this many bytes.
@@ -92,7 +93,7 @@ async fn edit(
         Compare::new(old.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(old.mod_revision));
     let put = PutRequest { lease: old.lease, ..PutRequest::new(old.key.clone(), value) };
     let txn = TxnRequest { compare: vec![unchanged], success: vec![put.into()], failure: Vec::new() };
-    let reply = client.txn(txn).await?;
+    let reply = Interrupts::new()?.during_write(client.txn(txn)).await??;
     if !reply.succeeded() {
         return Err(EditError::Conflict { key: readable(&old.key) }.into());
     }

@@ -134,7 +134,7 @@ async fn restore<'c>(
         () = interrupts.next() => Err(CliError::ImportInterrupted),
     };
     let committed = match staged {
-        Ok(staged) => match client.restore_step_with_report(&staged.commit).await {
+        Ok(staged) => match interrupts.during_write(client.restore_step_with_report(&staged.commit)).await? {
             Ok(reply) => Ok((staged, reply.report.unwrap_or_default())),
             Err(error) if error.is_outcome_unknown() => return Err(error.into()),
             Err(error) => Err(error.into()),

@@ -76,7 +76,8 @@ async fn replace_all(
             return Err(error);
         }
     };
-    let reply = match client.restore_step_with_report(&RestoreStep::commit(id, verified.totals)).await {
+    let commit = RestoreStep::commit(id, verified.totals);
+    let reply = match interrupts.during_write(client.restore_step_with_report(&commit)).await? {
         Ok(reply) => reply,
         Err(error) => {
             if !error.is_outcome_unknown() {

@@ -12,6 +12,8 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook_tokio::SignalsInfo;
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::error::CliError;
+
 const CAUGHT: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2];
 
@@ -130,6 +132,15 @@ impl Interrupts {
         tokio::select! {
             _ = self.0.recv() => {}
             _ = self.1.recv() => {}
+        }
+    }
+
+    /// Awaits the reply to a write. A signal ends the wait and the write's retries, with an unknown outcome.
+    pub(super) async fn during_write<T>(&mut self, write: impl Future<Output = T>) -> Result<T, CliError> {
+        tokio::select! {
+            biased;
+            reply = write => Ok(reply),
+            () = self.next() => Err(CliError::RequestInterrupted),
         }
     }
 }

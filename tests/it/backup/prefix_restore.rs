@@ -2,6 +2,7 @@
 
 mod export;
 mod history;
+mod interrupted;
 mod offline;
 mod selection;
 mod undo;
@@ -41,7 +42,7 @@ impl Store {
     fn spawn(&self, address: SocketAddr, words: &str) -> Child {
         let mut command = programs::aspen_at(address);
         command.args(words.split(' ')).current_dir(self.0.dir());
-        command.stdin(Stdio::null());
+        command.stdin(Stdio::null()).env("VISUAL", "echo edited >").env("TMPDIR", self.0.dir());
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 
@@ -98,8 +99,8 @@ impl Store {
         wait_until("the chain has the changes", is_stored);
     }
 
-    /// Runs a command through a proxy, which holds the request `line` with this number until `meanwhile` has
-    /// returned.
+    /// Runs a command through a proxy, which counts the requests that contain `line`. It holds the request
+    /// with this `number` until `meanwhile` has returned.
     fn race(
         &self,
         words: &str,
@@ -116,7 +117,7 @@ impl Store {
             thread::spawn(move || {
                 while let Ok(count @ 1..) = from.read(&mut buffer) {
                     let bytes = &buffer[..count];
-                    if bytes.starts_with(line.as_bytes())
+                    if String::from_utf8_lossy(bytes).contains(line)
                         && gate.0.fetch_add(1, Ordering::SeqCst) + 1 == number
                     {
                         gate.1.wait();
