@@ -148,6 +148,8 @@ pub(super) enum CliError {
     RequestInterrupted,
     #[error("the request was applied, but the command failed afterwards: {0}")]
     AfterApplied(Box<CliError>),
+    #[error("the comparison failed, so only the operations under `failure` have run; {0}")]
+    AfterFailedComparison(Box<CliError>),
     #[error(
         "lease {id:x} does not exist now. A reply was lost, so it is unknown whether this command revoked it"
     )]

@@ -136,13 +136,16 @@ pub(super) async fn txn(
     let encoding = if args.base64 { Encoding::Base64 } else { Encoding::Utf8 };
     let txn = form.into_txn(encoding)?;
     let reply = client.txn(txn).await?;
-    if terminal.is_json() {
-        terminal
-            .json(&Encoded::new(|encoding| WriteReplyForm::new(&reply, encoding).map(TxnOutput::from))?)?;
+    let printed = if terminal.is_json() {
+        terminal.json(&Encoded::new(|encoding| WriteReplyForm::new(&reply, encoding).map(TxnOutput::from))?)
     } else {
-        print_results(terminal, &reply)?;
+        print_results(terminal, &reply)
+    };
+    if reply.succeeded() {
+        return printed.map(|()| Exit::Done);
     }
-    Ok(if reply.succeeded() { Exit::Done } else { Exit::NotFound })
+    printed.and_then(|()| terminal.flush()).map_err(|error| CliError::AfterFailedComparison(error.into()))?;
+    Ok(Exit::NotFound)
 }
 
 /// The JSON output of `aspen txn`. It is a [`WriteReplyForm`] in which each leased key of a range result also

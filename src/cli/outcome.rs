@@ -8,7 +8,7 @@
 
 use std::io::{self, ErrorKind, Write};
 
-use aspen_client::{KvClient, WriteCounts};
+use aspen_client::{ClientError, KvClient, WriteCounts};
 
 use crate::args::{ClientCommand, Command, LeaseCommand, NodeCommand, TicketCommand};
 use crate::error::{CliError, Exit};
@@ -135,6 +135,9 @@ impl Writing {
     fn explain(self, error: CliError, writes: WriteCounts) -> CliError {
         let follows_the_change = match &error {
             CliError::Output(_) => self != Self::Incidental,
+            // The client neither sends nor counts an invalid request. An acknowledged write can then only be
+            // a cleanup, such as revoking the lease of `put --ttl`.
+            CliError::Client(ClientError::Invalid(_)) => false,
             CliError::Client(error) => {
                 self == Self::Once && writes.acknowledged == writes.begun && !error.is_outcome_unknown()
             }

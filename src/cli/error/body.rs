@@ -257,7 +257,7 @@ impl CliError {
             Self::Editor(_) => {
                 ("bad_terminal", "run a single command instead of the shell, such as `aspen status`")
             }
-            Self::Output(_) | Self::BackupCutOff(_) => {
+            Self::Output(_) | Self::BackupCutOff(_) | Self::AfterFailedComparison(_) => {
                 ("bad_output", "check the file or pipe that receives the output")
             }
         };

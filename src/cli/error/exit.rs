@@ -78,7 +78,9 @@ impl CliError {
             Self::KeyExists { .. } | Self::LockHeld { .. } | Self::Edit(EditError::Conflict { .. }) => {
                 Exit::NotFound
             }
-            Self::NothingToUndo { .. } | Self::Drift { .. } => Exit::NotFound,
+            Self::NothingToUndo { .. } | Self::Drift { .. } | Self::AfterFailedComparison(_) => {
+                Exit::NotFound
+            }
             Self::ChangedSince { .. } | Self::ChangedMeanwhile { .. } => Exit::NotFound,
             Self::Unsaved { source, .. } | Self::CannotUndo { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,

@@ -21,8 +21,16 @@ fn failed_output_neither_hides_a_failure_nor_denies_a_write() {
     let closed = "mkfifo pipe; exec 3<>pipe 4>pipe 3<&-; rm pipe";
     let txn = r#"{"compare":[{"key":"a","target":"version","op":"equal","number":9}]}"#;
     user.runs(&format!("{closed}; echo '{txn}' | aspen txn >&4"), 1, "");
+    let said = user.runs(&format!("echo '{txn}' | aspen txn > /dev/full"), 1, "the comparison failed");
+    assert!(said.contains("cannot write") && !said.contains("applied"), "{said}");
     user.runs(&format!("{closed}; aspen put a 1 >&4; aspen range >&4"), 0, "");
     user.runs(&format!("{closed}; aspen ticket new >&4"), 5, "the request was applied");
+}
+
+#[test]
+fn cleanup_after_an_invalid_put_is_not_reported_as_that_put() {
+    let user = User::of_serving_node();
+    assert!(!user.runs("aspen put '' value --ttl 60", 2, "key").contains("applied"));
 }
 
 #[test]
