@@ -106,6 +106,18 @@ shares_dependencies() {
   }
 }
 
+# Checks with a small new crate that the settings of the group `short` make cargo keep what a plain build has compiled.
+reuses_plain_build() (
+  cargo new --quiet --vcs none "$STATE/probe" && cd "$STATE/probe" || exit
+  cargo build --quiet --target-dir target || exit
+  build_without_lints
+  tested_cargo build --target-dir target --message-format json | grep -F '"fresh":true' && exit
+  echo "The group short builds the crates of cargo run again. See tested_cargo in scripts/lib/tested-build.sh."
+  exit 1
+)
+
+shares_build() { shares_dependencies && reuses_plain_build; }
+
 build_targets() {
   tested_cargo build --locked "${built_targets[@]}" || return
   # The first nodes' syncs would otherwise wait for the gigabytes that the build has written.
@@ -134,7 +146,7 @@ step_imports() { step imports 'cycles between modules' scripts/check/imports.py;
 step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
 step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
 step_suites-are-run() { step suites-are-run 'that a group or the workflow runs each suite' scripts/check/suites.sh; }
-step_shared-build() { step shared-build 'that the tests and scripts/quick.sh share the libraries of cargo run' shares_dependencies; }
+step_shared-build() { step shared-build 'that the tests and scripts/quick.sh share the build of cargo run' shares_build; }
 step_nextest() {
   step nextest "the test runner. Installing a missing one can take $((TOOL_BUILD_TIMEOUT_S / 60)) minutes: see $LOGS/nextest.log" \
     use_tool cargo-nextest "$NEXTEST_VERSION"

@@ -8,7 +8,9 @@
 # Clippy is the compiler, which saves a second pass for the lints. If `compiler_wrapper` is set and empty, rustc is, and
 # Aspen's crates are those of `cargo run` too. rustc's allocator is faster with huge pages.
 tested_cargo() {
-  RUSTC_WORKSPACE_WRAPPER="${compiler_wrapper-clippy-driver}" \
+  local wrapper="${compiler_wrapper-clippy-driver}"
+  # Even an empty RUSTC_WORKSPACE_WRAPPER makes cargo build the workspace's crates again.
+  env ${wrapper:+"RUSTC_WORKSPACE_WRAPPER=$wrapper"} \
     MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}" cargo "$@"
 }
 
