@@ -211,10 +211,9 @@ fn client_with(
     if let Some(login) = &globals.login {
         builder = builder.login(login.clone());
     }
-    // With `--timeout`, the client retries for that entire time, even if no node is reachable. Without it,
-    // the client fails early if it finds no node or no quorum.
+    // The client fails early if it finds no node. Without `--timeout`, it also does so if it finds no quorum.
     builder = match globals.timeout {
-        Some(timeout) => builder.timeout(timeout),
+        Some(timeout) => builder.timeout(timeout).impatient_without_listener(),
         None if io::stderr().is_terminal() => builder.impatient(),
         None => builder.impatient_without_quorum(),
     };

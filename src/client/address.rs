@@ -206,6 +206,10 @@ impl Targets {
         }
     }
 
+    pub(super) fn is_preferred(&self, address: &Address) -> bool {
+        *self.preferred() == *address
+    }
+
     /// Records that `address` has failed. If it was the preferred address, the next configured one becomes
     /// preferred, so later requests try that first.
     pub(super) fn avoid(&self, address: &Address) {

@@ -10,6 +10,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::Instant;
 
 use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
@@ -31,6 +32,7 @@ const PROGRESS_TIMEOUT_MS: u64 = 1_500;
 pub struct BackupBody {
     address: Address,
     body: Incoming,
+    wait: ChunkWait,
 }
 
 /// The file format of a backup.
@@ -101,7 +103,7 @@ impl KvClient {
         let call = self.call(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely);
         let call = Call { error_trailer: Some(BackupBody::ERROR_TRAILER), probes_first: true, ..call };
         let (address, body) = self.inner.http.open(&call).await?;
-        Ok(BackupBody { address, body })
+        Ok(BackupBody { address, body, wait: ChunkWait::default() })
     }
 
     /// Tells the cluster that a backup has been stored at `location`. The cluster records this in its audit
@@ -191,7 +193,7 @@ impl BackupBody {
     }
 
     /// Returns the next chunk, or `None` at the end of the backup. It waits at most `CHUNK_TIMEOUT_MS` for a
-    /// chunk.
+    /// chunk. If the future is dropped, no data is lost, and the next call continues the same wait.
     ///
     /// # Errors
     /// [`ClientError::BrokenOff`].
@@ -199,7 +201,7 @@ impl BackupBody {
         let broken_off = |reason| ClientError::BrokenOff { address: self.address.clone(), reason };
         let timeout_ms = CHUNK_TIMEOUT_MS;
         loop {
-            let frame = within_running_time(timeout_ms, self.body.frame()).await;
+            let frame = self.wait.limit(self.body.frame()).await;
             match frame.ok_or_else(|| broken_off(format!("no data arrived for {timeout_ms} ms")))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(broken_off(with_causes(&error))),
@@ -216,33 +218,58 @@ impl BackupBody {
     }
 }
 
-/// Waits for `work`, or returns `None` after `timeout_ms`. Time during which this process is suspended barely
-/// counts, because the wait consists of many short timers. One long timer would expire during the suspension,
-/// before the connection could read the data that has arrived meanwhile.
-async fn within_running_time<T>(timeout_ms: u64, work: impl Future<Output = T>) -> Option<T> {
-    let mut work = std::pin::pin!(work);
-    for _ in 0..timeout_ms / WAIT_STEP_MS {
-        if let Ok(result) = tokio::time::timeout(Duration::from_millis(WAIT_STEP_MS), &mut work).await {
-            return Some(result);
+/// How much of `CHUNK_TIMEOUT_MS` has passed. It is kept between calls, so that a caller which keeps
+/// cancelling still learns of an unresponsive node.
+#[derive(Debug, Default)]
+struct ChunkWait {
+    steps: u64,
+    step_ends_at: Option<Instant>,
+}
+
+impl ChunkWait {
+    /// Waits for `work`, or returns `None` at the timeout. Time during which this process is suspended barely
+    /// counts, because the wait consists of many short timers. One long timer would expire during the
+    /// suspension, before the connection could read the data that has arrived meanwhile.
+    async fn limit<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = std::pin::pin!(work);
+        let mut result = None;
+        while result.is_none() && self.steps < CHUNK_TIMEOUT_MS / WAIT_STEP_MS {
+            let ends_at =
+                self.step_ends_at.get_or_insert_with(|| Instant::now() + Duration::from_millis(WAIT_STEP_MS));
+            result = tokio::time::timeout_at(*ends_at, &mut work).await.ok();
+            (self.steps, self.step_ends_at) = (self.steps + 1, None);
         }
+        self.steps = 0;
+        result
     }
-    None
 }
 
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use tokio::time::Instant;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn pause_of_the_process_does_not_use_up_the_time_for_a_chunk() {
-        let mut waiting = Box::pin(within_running_time(CHUNK_TIMEOUT_MS, std::future::pending::<()>()));
+        let mut wait = ChunkWait::default();
+        let mut waiting = Box::pin(wait.limit(std::future::pending::<()>()));
         assert_eq!((&mut waiting).now_or_never(), None);
         tokio::time::advance(Duration::from_secs(120)).await;
         let resumed = Instant::now();
         assert_eq!(waiting.await, None);
         assert_eq!(resumed.elapsed().as_secs(), 29);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_waits_for_a_chunk_add_up_to_the_timeout() {
+        let (mut wait, began) = (ChunkWait::default(), Instant::now());
+        while tokio::time::timeout(Duration::from_millis(300), wait.limit(std::future::pending::<()>()))
+            .await
+            .is_err()
+        {
+            assert!(began.elapsed().as_secs() < 31, "the wait never ends");
+        }
+        assert_eq!(began.elapsed().as_secs(), 30);
     }
 }

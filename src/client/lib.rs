@@ -77,7 +77,7 @@ use self::request::{Call, Deadline, Http, Repeat, RetryBudget};
 use self::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionPool, SessionSlot};
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
-use aspen_model::json::{Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
+use aspen_model::json::{Consistency, Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::request::Op;
 use aspen_model::response_op::Response;
 use aspen_model::{
@@ -117,7 +117,7 @@ pub struct KvClient {
 
 #[derive(Debug)]
 struct Inner {
-    http: Http,
+    http: Arc<Http>,
     sessions: SessionPool,
     /// The newest revision that this client has seen.
     seen: AtomicU64,
@@ -149,7 +149,10 @@ impl RefUnwindSafe for KvClientBuilder {}
 // new private field can remove them.
 const _: () = {
     const fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
-    has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles)>();
+    has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles, Login)>(
+    );
+    const fn is_shareable<T: Send + Sync + Unpin>() {}
+    is_shareable::<(KvClient, Watch, BackupBody)>();
 };
 
 /// The outcome of deleting a range.
@@ -216,6 +219,10 @@ impl KvClientBuilder {
 
     /// Sets the timeout of a request, including its retries. It does not limit the wait for a lock or for a
     /// watched key to change.
+    ///
+    /// A timeout that is set here also holds while no member accepts connections, so a program can start
+    /// before its cluster. By default, a request fails after 20 s, or after 5 s if no member accepts
+    /// connections.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -236,6 +243,14 @@ impl KvClientBuilder {
         self
     }
 
+    /// Makes calls fail after five seconds if no address accepts connections, even if a longer timeout is
+    /// set.
+    #[doc(hidden)]
+    pub fn impatient_without_listener(mut self) -> Self {
+        self.retry_budget = Some(RetryBudget::FOR_PROGRAMS);
+        self
+    }
+
     /// Builds the client. Nothing is sent yet.
     ///
     /// # Errors
@@ -244,12 +259,13 @@ impl KvClientBuilder {
         let cluster = PinnedCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
         let connector = self.connector.map_or_else(|| Connector::new(&self.tls, &self.addresses), Ok)?;
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
-        let retry_budget = self.retry_budget.unwrap_or(RetryBudget::FOR_PROGRAMS);
+        let default_budget = self.timeout.map_or(RetryBudget::FOR_PROGRAMS, |_| RetryBudget::UNLIMITED);
+        let retry_budget = self.retry_budget.unwrap_or(default_budget);
         let timeout = |default_ms| self.timeout.unwrap_or(Duration::from_millis(default_ms));
         let inner = Inner {
             timeout: timeout(TIMEOUT_MS),
             slow_timeout: timeout(SLOW_TIMEOUT_MS),
-            http: Http::new(targets, self.token, self.login, cluster, retry_budget, connector),
+            http: Arc::new(Http::new(targets, self.token, self.login, cluster, retry_budget, connector)),
             sessions: SessionPool::new(),
             seen: AtomicU64::new(0),
         };
@@ -319,6 +335,7 @@ impl KvClient {
 
     async fn send_read(&self, form: &ReadForm, deadline: Deadline) -> Result<ReadReply, ClientError> {
         let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
+        let call = Call { is_local: form.consistency == Consistency::Stale, ..call };
         let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
         self.note_revision(reply.revision);
         Ok(reply)
@@ -480,8 +497,9 @@ impl KvClient {
         // The health check needs no permission. A read of a key might be denied, and the node would log that.
         let call =
             Call::new(Method::GET, "/health?serializable=true", Bytes::new(), Repeat::Concurrently, deadline);
-        let answer: Result<Health, ClientError> =
-            self.send(Call { also_answer: Some(StatusCode::SERVICE_UNAVAILABLE), ..call }).await;
+        let answer: Result<Health, ClientError> = self
+            .send(Call { also_answer: Some(StatusCode::SERVICE_UNAVAILABLE), is_local: true, ..call })
+            .await;
         match answer {
             Ok(answer) if answer.health != "false" => {
                 self.note_revision(Revision(answer.revision));

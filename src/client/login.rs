@@ -1,19 +1,26 @@
 //! A user's name and password, and the token of the last login.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use tokio::sync::OnceCell;
 
 use crate::error::ClientError;
 use crate::token::HttpToken;
 
-/// The token from one login, shared by concurrent requests. The cell is empty until the login succeeds, and
-/// holds `None` if the cluster has authentication disabled.
-pub(super) type Session = Arc<OnceCell<Option<HttpToken>>>;
+/// One login, shared by concurrent requests.
+pub(super) type Session = Arc<SessionState>;
+
+#[derive(Default)]
+pub(super) struct SessionState {
+    /// The cell is empty until the login succeeds, and holds `None` if the cluster has authentication
+    /// disabled.
+    pub(super) token: OnceLock<Option<HttpToken>>,
+    /// The task that logs in holds this lock, so that only one does.
+    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
+}
 
 /// A user's name and password. Clones share the token from logging in. `Debug` shows only the name.
 #[derive(Clone)]

@@ -6,6 +6,7 @@
 //! An attempt ends at its own timeout or at the deadline of the whole call, whichever comes first. A reply
 //! has at most `REPLY_MAX_BYTES` bytes. These limits do not apply to a body that the caller streams.
 
+mod abandoned;
 mod bearer;
 mod connections;
 mod rounds;
@@ -22,6 +23,7 @@ use hyper_util::client::legacy::connect::capture_connection;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::abandoned::{AbandonedWaits, Needs};
 use self::connections::{Connections, Pool};
 use super::address::Targets;
 use super::{Address, AnyConnector, Effect};
@@ -115,6 +117,8 @@ pub(super) struct Call {
     pub(super) probes_first: bool,
     /// Whether to ask the member to refuse the request if that member has no leader.
     pub(super) needs_leader: bool,
+    /// Whether a member answers from its own state, and so even while it is cut off from the others.
+    pub(super) is_local: bool,
     /// Whether a successful response's body is returned unread, for the caller to stream.
     pub(super) is_stream: bool,
     /// The name of the HTTP trailer in which the node may report an error at the end of a streamed reply.
@@ -152,6 +156,7 @@ impl Call {
             of_any_cluster: false,
             probes_first: repeat == Repeat::Never,
             needs_leader: false,
+            is_local: false,
             is_stream: false,
             error_trailer: None,
             also_answer: None,
@@ -159,6 +164,14 @@ impl Call {
             user_token: None,
             attempt_timeout,
             deadline,
+        }
+    }
+
+    fn needs(&self) -> Needs {
+        match self.repeat {
+            _ if self.is_local => Needs::OwnState,
+            Repeat::Concurrently => Needs::Quorum,
+            Repeat::Freely | Repeat::Idempotently | Repeat::WithSession | Repeat::Never => Needs::Log,
         }
     }
 }
@@ -179,6 +192,9 @@ impl RetryBudget {
     /// cluster that spans sites.
     pub(super) const FOR_PROGRAMS: Self =
         Self { absent: Duration::from_millis(ABSENT_TIMEOUT_MS), without_quorum: Duration::MAX };
+
+    /// The retry budget for programs that have set a timeout. Only that timeout ends their retries.
+    pub(super) const UNLIMITED: Self = Self { absent: Duration::MAX, without_quorum: Duration::MAX };
 
     /// The retry budget for interactive use, where a quick error is more useful than a long wait.
     pub(super) const INTERACTIVE: Self = Self {
@@ -233,6 +249,7 @@ pub(super) struct Http {
     token: Option<HttpToken>,
     login: Option<Login>,
     targets: Targets,
+    abandoned: AbandonedWaits,
     cluster: PinnedCluster,
     retry_budget: RetryBudget,
     pub(super) writes: watch::Sender<WriteCounts>,
@@ -252,6 +269,7 @@ impl Http {
             token,
             login,
             targets,
+            abandoned: AbandonedWaits::default(),
             cluster,
             retry_budget,
             writes: watch::Sender::new(WriteCounts::default()),

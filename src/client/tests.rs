@@ -1,5 +1,6 @@
 //! Tests the client against fake nodes with scripted responses.
 
+mod cancellation;
 mod clusters;
 mod failover;
 
@@ -297,7 +298,7 @@ async fn write_that_no_node_saw_is_known_not_to_have_happened() {
 
 #[tokio::test]
 async fn addresses_where_nobody_listens_are_given_up_before_the_time_is() {
-    let client = client(&[dead().await, dead().await]);
+    let client = KvClient::builder().addresses([dead().await.into(), dead().await.into()]).build().unwrap();
     let start = Instant::now();
     let error = put(&client).await.unwrap_err();
     let ClientError::Unreachable { tried, waited_ms, outcome_unknown: None, .. } = &error else {

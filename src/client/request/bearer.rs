@@ -1,6 +1,8 @@
 //! Adds an authentication token to each request. With a [`Login`], the client logs in to get the token. If a
 //! node refuses that token, the client logs in again and retries the request once.
 
+use std::sync::Arc;
+
 use hyper::Method;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
@@ -15,14 +17,14 @@ use crate::{Address, ClientError};
 impl Http {
     /// Sends the request and parses the reply, logging in first if necessary. Retries until the request
     /// succeeds, fails permanently, or runs out of time.
-    pub(crate) async fn call<R: DeserializeOwned>(&self, call: &Call) -> Result<R, ClientError> {
+    pub(crate) async fn call<R: DeserializeOwned>(self: &Arc<Self>, call: &Call) -> Result<R, ClientError> {
         let Some(login) = &self.login else { return self.send(call, judge).await };
         Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge).await })).await
     }
 
     /// Sends a request whose response is streamed, retrying until a node answers with success. Returns that
     /// node's address and the unread body, which has no size limit.
-    pub(crate) async fn open(&self, call: &Call) -> Result<(Address, Incoming), ClientError> {
+    pub(crate) async fn open(self: &Arc<Self>, call: &Call) -> Result<(Address, Incoming), ClientError> {
         let call = &Call { is_stream: true, ..call.clone() };
         let Some(login) = &self.login else { return self.send(call, judge_stream).await };
         Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge_stream).await })).await
@@ -35,7 +37,10 @@ impl Http {
     }
 
     /// Returns the bearer token for requests, and logs in first if necessary.
-    pub(crate) async fn token(&self, deadline: Deadline) -> Result<Option<HttpToken>, ClientError> {
+    pub(crate) async fn token(
+        self: &Arc<Self>,
+        deadline: Deadline,
+    ) -> Result<Option<HttpToken>, ClientError> {
         match &self.login {
             Some(login) => self.token_of(login, &login.session(), deadline).await,
             None => Ok(self.token.clone()),
@@ -43,7 +48,7 @@ impl Http {
     }
 
     async fn as_user<T, F: Future<Output = Result<T, ClientError>>>(
-        &self,
+        self: &Arc<Self>,
         login: &Login,
         call: &Call,
         send: impl Fn(Call) -> F,
@@ -63,13 +68,34 @@ impl Http {
         result.map_err(|error| if earlier.is_some() { error.with_outcome(earlier) } else { error })
     }
 
+    /// Returns the session's token, and logs in if it has none. The login runs in a task that ends by
+    /// `deadline`. Checking a password is slow, so callers that give up early would otherwise never get a
+    /// token.
     async fn token_of(
-        &self,
+        self: &Arc<Self>,
         login: &Login,
         session: &Session,
         deadline: Deadline,
     ) -> Result<Option<HttpToken>, ClientError> {
-        session.get_or_try_init(|| Box::pin(self.authenticate(login, deadline))).await.cloned()
+        if let Some(token) = session.token.get() {
+            return Ok(token.clone());
+        }
+        let turn = session.turn.clone().lock_owned().await;
+        if let Some(token) = session.token.get() {
+            return Ok(token.clone());
+        }
+        let (http, login, session) = (self.clone(), login.clone(), session.clone());
+        let task = tokio::spawn(Box::pin(async move {
+            let _turn = turn;
+            let token = http.authenticate(&login, deadline).await?;
+            Ok(session.token.get_or_init(|| token).clone())
+        }));
+        match task.await {
+            Ok(result) => result,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down, and will drop this future too.
+            Err(_) => std::future::pending().await,
+        }
     }
 
     async fn authenticate(

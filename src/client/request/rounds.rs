@@ -12,6 +12,7 @@
 //!   round. Between rounds the call pauses, with exponential backoff.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
+//! - A call may be dropped at any time. Its unanswered attempts then count against their member.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +27,7 @@ use futures::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::{Call, Deadline, Http, Pool, Repeat, RetryBudget};
+use super::{Call, Deadline, Http, Needs, Pool, Repeat, RetryBudget};
 use crate::codes::REMOVED;
 use crate::retry::{Again, Attempt, RetryDecision, RetryOutlook, judge_membership, judge_stream};
 use crate::{Address, ClientError, Effect};
@@ -170,6 +171,32 @@ impl Progress {
     }
 }
 
+/// An attempt that waits for its answer. If it is dropped meanwhile, the client remembers the wait.
+struct Unanswered<'a> {
+    http: &'a Http,
+    address: &'a Address,
+    needs: Needs,
+    /// Whether another attempt has served the call. That attempt has then shown which member to prefer.
+    is_served: &'a AtomicBool,
+    /// When the attempt began, or `None` once it has ended.
+    began: Option<Instant>,
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        let Self { http, address, needs, is_served, began } = *self;
+        match began {
+            None => http.abandoned.clear(address, needs),
+            Some(_) if is_served.load(Ordering::Relaxed) => {}
+            Some(began) => {
+                if http.targets.is_preferred(address) && http.abandoned.add(address, needs, began) {
+                    http.avoid(address);
+                }
+            }
+        }
+    }
+}
+
 impl Http {
     pub(super) async fn send<R>(&self, call: &Call, judge: Judge<R>) -> Result<R, ClientError> {
         if call.probes_first && self.has_several_addresses() {
@@ -204,7 +231,7 @@ impl Http {
         let Some(Ok(member)) = self.round(&probe, judge_membership, progress).await else { return };
         // With `verbose`, the member makes a linearizable read before it answers. Plain `/readyz` would still
         // succeed on a member that has just been cut off from the others.
-        let probe = Call { path: "/readyz?verbose".into(), is_stream: true, ..probe };
+        let probe = Call { path: "/readyz?verbose".into(), is_stream: true, is_local: false, ..probe };
         while self.round(&probe, judge_stream, progress).await.is_none() {
             if probe.deadline.has_passed() {
                 return self.targets.prefer(&member);
@@ -238,6 +265,7 @@ impl Http {
         progress: &mut Progress,
     ) -> Option<Result<R, ClientError>> {
         let has_received = AtomicBool::new(false);
+        let is_served = AtomicBool::new(false);
         let mut is_next_due = true;
         let mut queue = VecDeque::from(self.targets.in_order());
         let mut asked = Vec::new();
@@ -253,7 +281,7 @@ impl Http {
                     progress.tried.push(address.clone());
                 }
                 let new_pool = (!in_flight.is_empty()).then(|| self.connections.empty_pool());
-                in_flight.push(self.ask(new_pool, call, judge, address, &has_received));
+                in_flight.push(self.ask(new_pool, call, judge, address, &has_received, &is_served));
             }
             let (address, has_reached_node, decision) = tokio::select! {
                 biased;
@@ -277,6 +305,7 @@ impl Http {
             is_next_due = true;
             let again = match decision {
                 RetryDecision::Done(reply) => {
+                    is_served.store(true, Ordering::Relaxed);
                     self.targets.prefer(&address);
                     self.cluster.remember().await;
                     return Some(Ok(reply));
@@ -332,10 +361,20 @@ impl Http {
         judge: Judge<R>,
         address: Address,
         has_received: &AtomicBool,
+        is_served: &AtomicBool,
     ) -> (Address, bool, RetryDecision<R>) {
         let pool = new_pool.clone().unwrap_or_else(|| self.connections.current_pool());
+        let mut unanswered = Unanswered {
+            http: self,
+            address: &address,
+            needs: call.needs(),
+            is_served,
+            began: Some(Instant::now()),
+        };
         let mut attempt =
             self.attempt(&pool, call, &address, || has_received.store(true, Ordering::Relaxed)).await;
+        unanswered.began = None;
+        drop(unanswered);
         has_received.store(false, Ordering::Relaxed);
         // A member whose data was wiped or rolled back may not know the client's credentials. So after a 401
         // or 403, probe that member's readiness. If it reports that it is not ready, retry the request
@@ -364,7 +403,9 @@ impl Http {
 /// half of the time that `call` has left.
 fn probe_for(call: &Call) -> Call {
     let timeout = Duration::from_millis(PROBE_TIMEOUT_MS).min((call.deadline.at - Instant::now()) / 2);
-    Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout))
+    let call =
+        Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout));
+    Call { is_local: true, ..call }
 }
 
 /// Returns an endless sequence of pauses between passes over the addresses: exponential backoff with jitter.
