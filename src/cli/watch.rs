@@ -9,7 +9,7 @@ use aspen_model::json::{ChangeForm, ChangesForm, Encoding, FormError, KeyValueFo
 use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision};
 use serde::Serialize;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::args::WatchArgs;
 use super::colour::{BAD, GOOD};
@@ -34,11 +34,6 @@ const BURST_MAX: Duration = Duration::from_secs(2);
 
 /// With `--sync`, a failed command is run again after this time, or sooner if a watched key changes.
 const FAILED_RETRY: Duration = Duration::from_secs(5);
-
-/// Interval at which `--sync` reads the cluster's revision, to check that its watch keeps up. The watch
-/// counts as lagging if it has not reached a revision one interval after that revision was read. An idle
-/// watch advances only with progress notifications, so the interval is longer than the 5 s between them.
-const LAG_MAX: Duration = Duration::from_secs(7);
 
 /// One line of `aspen watch --json`: the changes of one revision. It is a [`ChangesForm`] that also shows
 /// lease IDs in hexadecimal.
@@ -191,7 +186,7 @@ impl Watcher<'_, '_> {
     /// member that serves the watch lags behind the cluster.
     async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
         let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
-        let mut due = revision;
+        let mut left_lagging_member = watch.leave_lagging_member();
         loop {
             tokio::select! {
                 next = watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)) => match next {
@@ -199,13 +194,9 @@ impl Watcher<'_, '_> {
                     Err(error) if ["compacted", "future_revision"].contains(&error.code()) => return Ok(()),
                     Err(error) => self.outage.pause(self.terminal, error).await?,
                 },
-                current = Box::pin(poll_revision(self.client, &self.range)) => {
-                    if watch.revision() < Some(due) {
-                        self.terminal.note("the watch's member lags behind the cluster, so the command runs again");
-                        watch.leave_member();
-                        return Ok(());
-                    }
-                    due = current;
+                () = &mut left_lagging_member => {
+                    self.terminal.note("the watch's member lags behind the cluster, so the command runs again");
+                    return Ok(());
                 }
             }
         }
@@ -250,20 +241,6 @@ impl Watcher<'_, '_> {
             ));
         }
         Ok(status.into())
-    }
-}
-
-/// Sleeps for [`LAG_MAX`], and then reads the cluster's current revision. The result is current even on a
-/// member that lags, because such a member asks the leader. A failed read is silently retried, because the
-/// watch already reports outages.
-async fn poll_revision(client: &KvClient, range: &KeyRange) -> Revision {
-    // The request reads a watched key, because the client may have no permission for other keys.
-    let request = RangeRequest { keys_only: true, ..RangeRequest::get(range.key.clone()) };
-    loop {
-        sleep(LAG_MAX).await;
-        if let Ok(read) = client.read(request.clone()).await {
-            return read.revision;
-        }
     }
 }
 

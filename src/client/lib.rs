@@ -32,6 +32,7 @@ pub mod home;
 mod known_clusters;
 mod lease;
 mod login;
+mod mirror;
 mod nodes;
 #[doc(hidden)]
 pub mod printable;
@@ -67,6 +68,7 @@ pub use backup::{BackupBody, BackupFormat};
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::Held;
 pub use login::Login;
+pub use mirror::{Mirror, View};
 #[doc(hidden)]
 pub use request::WriteCounts;
 pub use watch::{Changes, Watch};
@@ -152,7 +154,7 @@ const _: () = {
     has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles, Login)>(
     );
     const fn is_shareable<T: Send + Sync + Unpin>() {}
-    is_shareable::<(KvClient, Watch, BackupBody)>();
+    is_shareable::<(KvClient, Watch, BackupBody, Mirror<Bytes>, View<Bytes>)>();
 };
 
 /// The outcome of deleting a range.

@@ -3,6 +3,7 @@
 mod cancellation;
 mod clusters;
 mod failover;
+mod watches;
 
 use std::collections::VecDeque;
 use std::future::pending;

@@ -1,118 +1,135 @@
 //! Watches, which stream changes to keys. Any member can serve a watch.
 //!
-//! If that member fails, the watch resumes at another member, after the last revision that it returned. So a
-//! watch misses no change and returns none twice.
+//! If that member fails, the watch resumes at another member, after the last revision that it received. So a
+//! watch misses no change and returns none twice. A task does that work ([`feed`]), so no call of a watch
+//! holds anything that would be lost if it were cancelled.
 
-use std::collections::VecDeque;
+mod feed;
+
 use std::time::Duration;
 
-use aspen_model::json::{ChangesForm, Encoding, ErrorForm};
-use aspen_model::{Event, KeyRange, KvError, Revision};
-use bytes::{Bytes, BytesMut};
+use aspen_model::{KeyRange, KvError, RangeRequest, Revision};
+use bytes::Bytes;
 use data_encoding::BASE64;
-use http_body_util::BodyExt;
-use hyper::Method;
-use hyper::body::Incoming;
-use tokio::time::Instant;
+use futures::future::OptionFuture;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
-use super::request::{Call, Repeat};
-use super::{Address, ClientError, KvClient};
+pub use self::feed::Changes;
+use self::feed::{Feed, State};
+use super::{ClientError, KvClient};
 
-/// Time without data after which the watch moves to another member. A member sends something at least every 5
-/// s.
-const UNRESPONSIVE_AFTER_MS: u64 = 10_000;
-
-/// Time that an interrupted watch tries to reconnect before it calls the `on_lost` callback of
-/// `next_reporting`. It is longer than an election, so that an election alone is not reported.
-const RESUME_MAX_MS: u64 = 4_000;
-
-/// The field prefixes in the lines of a server-sent event.
-const ID: &[u8] = b"id:";
-const DATA: &[u8] = b"data:";
-const KIND: &[u8] = b"event:";
-
-/// The changes that one revision made to the watched keys.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Changes {
-    /// The revision.
-    pub revision: Revision,
-    /// The changes, in their order.
-    pub events: Vec<Event>,
-}
+/// A watch lags if it has not reached a revision this long after the cluster had it. An idle watch advances
+/// only with progress notifications, so this is longer than the 5 s between them.
+const LAG_MAX_MS: u64 = 7_000;
 
 /// A stream of changes to a key or a prefix, which reconnects to another member if its member fails.
+///
+/// A task receives the changes, and buffers about 1 MiB of them. While that buffer is full, the member waits,
+/// so a slow reader loses nothing unless the changes are compacted meanwhile. Dropping the watch ends the
+/// task.
+///
+/// To keep the current values of a prefix in memory, use [`KvClient::mirror`] instead.
+///
+/// ```no_run
+/// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
+/// use aspen_model::KeyRange;
+///
+/// let mut watch = client.watch(&KeyRange::prefix("jobs/"), None)?;
+/// watch.started().await?;
+/// client.put("jobs/1", "resize").await?; // The watch is certain to see this.
+/// loop {
+///     let changes = watch.next().await?;
+///     println!("revision {}: {:?}", changes.revision, changes.events);
+/// }
+/// # }
+/// ```
 pub struct Watch {
-    client: KvClient,
-    /// The path and query of the watch request, without the start revision.
-    path: String,
-    /// The revision up to which all changes have been returned to the caller. For a watch without a start
-    /// revision, it is `None` until the first message arrives.
+    feed: Feed,
+    /// A key that the caller may read, because it is watched.
+    key: Bytes,
+    /// The revision up to which all changes have been returned to the caller.
     seen: Option<Revision>,
-    has_begun: bool,
-    body: Option<(Address, Incoming)>,
-    /// When the member last sent data. This is stored in the watch, so that the timeout for an unresponsive
-    /// member does not restart each time the caller cancels [`Self::next`].
-    received_at: Instant,
-    input: BytesMut,
-    ready: VecDeque<Message>,
-}
-
-/// A parsed message from the member that serves the watch.
-enum Message {
-    Seen(Revision),
-    Changes(Changes),
-    Error(Box<ErrorForm>),
-    /// An event whose changes cannot be decoded. It causes an error, because skipping it would lose changes
-    /// silently.
-    Invalid,
+    was_awaited: bool,
+    /// The task that runs `feed`, if there is one. Dropping the set ends it.
+    task: JoinSet<()>,
 }
 
 impl KvClient {
-    /// Creates a watch on one key, on a prefix, or on all keys. The watch starts at the revision `from`, or
-    /// at the next change if `from` is `None`.
+    /// Creates a watch on one key, on a prefix, or on all keys. The watch starts at the revision `from`.
+    ///
+    /// If `from` is `None`, it starts with the first change after a member has accepted it. It begins to
+    /// connect at once, but can miss a change that is made in the meantime. Await [`Watch::started`] to rule
+    /// that out.
+    ///
+    /// The watch's task runs on the current Tokio runtime. Outside a runtime, the watch connects when it is
+    /// first awaited.
     ///
     /// # Errors
     ///
     /// `ClientError::Invalid` for any other kind of range.
     pub fn watch(&self, range: &KeyRange, from: Option<Revision>) -> Result<Watch, ClientError> {
-        let mut path = "/watch?encoding=base64".to_owned();
-        // Percent-encode `+`, `/` and `=`, which base64 uses and which have a special meaning in a URL query.
-        let key = BASE64.encode(&range.key).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
-        if range.is_key() {
-            path += &format!("&key={key}");
-        } else if *range == KeyRange::prefix(range.key.clone()) {
-            path += &format!("&prefix={key}");
-        } else if *range != KeyRange::all() {
-            return Err(KvError::BadRequest {
-                reason: "a watch must cover one key, a prefix, or all keys".to_owned(),
-            }
-            .into());
+        let mut state = State::default();
+        state.received = from.map(|from| Revision(from.0.saturating_sub(1)));
+        self.start_watch(range, state)
+    }
+
+    /// Creates a watch for the changes after a read at `revision`. Like any resumed watch, it needs a member
+    /// that has a leader, and reports if it finds none.
+    pub(super) fn watch_after(&self, range: &KeyRange, revision: Revision) -> Result<Watch, ClientError> {
+        let mut state = State::default();
+        (state.received, state.has_begun) = (Some(revision), true);
+        self.start_watch(range, state)
+    }
+
+    fn start_watch(&self, range: &KeyRange, state: State) -> Result<Watch, ClientError> {
+        let seen = state.received;
+        let feed = Feed {
+            client: self.clone(),
+            path: path_of(range)?,
+            state: tokio::sync::watch::Sender::new(state),
+        };
+        let mut task = JoinSet::new();
+        if Handle::try_current().is_ok() {
+            task.spawn(Box::pin(feed.clone().run()));
         }
-        let seen = from.map(|from| Revision(from.0.saturating_sub(1)));
-        let client = self.clone();
-        let input = BytesMut::new();
-        let ready = VecDeque::new();
-        Ok(Watch {
-            client,
-            path,
-            seen,
-            has_begun: false,
-            body: None,
-            received_at: Instant::now(),
-            input,
-            ready,
-        })
+        Ok(Watch { feed, key: range.key.clone(), seen, was_awaited: false, task })
+    }
+}
+
+/// Returns the path and query of a request to watch `range`.
+fn path_of(range: &KeyRange) -> Result<String, KvError> {
+    let path = "/watch?encoding=base64";
+    // Percent-encode `+`, `/` and `=`, which base64 uses and which have a special meaning in a URL query.
+    let key = BASE64.encode(&range.key).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
+    if range.is_key() {
+        Ok(format!("{path}&key={key}"))
+    } else if *range == KeyRange::prefix(range.key.clone()) {
+        Ok(format!("{path}&prefix={key}"))
+    } else if *range == KeyRange::all() {
+        Ok(path.to_owned())
+    } else {
+        Err(KvError::BadRequest { reason: "a watch must cover one key, a prefix, or all keys".to_owned() })
     }
 }
 
 impl Watch {
-    /// Whether a member has ever accepted this watch.
-    pub fn has_begun(&self) -> bool {
-        self.has_begun
+    /// Waits until the watch is in place. It delivers every change that is made after this call has returned.
+    /// The future can be dropped at any time.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn started(&mut self) -> Result<(), ClientError> {
+        self.wait_for(|state| (state.has_begun && state.received.is_some()).then_some(()), || {}).await
     }
 
-    /// The revision up to which all changes have been returned. It also advances while no watched key
-    /// changes.
+    /// Whether a member has ever accepted this watch.
+    pub fn has_begun(&self) -> bool {
+        self.feed.state.borrow().has_begun
+    }
+
+    /// The revision up to which all changes have been returned. It also advances while [`Self::next`] waits
+    /// and no watched key changes.
     pub fn revision(&self) -> Option<Revision> {
         self.seen
     }
@@ -120,19 +137,40 @@ impl Watch {
     /// Makes the watch resume at another member, if there is one. A caller does this if [`Self::revision`]
     /// keeps lagging behind the revision of a linearizable read.
     pub fn leave_member(&mut self) {
-        if let Some((address, _)) = self.body.take() {
-            self.client.inner.http.avoid(&address);
-        }
-        self.ready.clear();
+        self.feed.leave_member();
+    }
+
+    /// Waits until the watch lags behind the cluster, and then leaves its member. The future can run beside
+    /// [`Self::next`].
+    #[doc(hidden)]
+    pub fn leave_lagging_member(&self) -> impl Future<Output = ()> + Send + Unpin + use<> {
+        let feed = self.feed.clone();
+        let request = RangeRequest { keys_only: true, ..RangeRequest::get(self.key.clone()) };
+        Box::pin(async move {
+            let mut due = None;
+            loop {
+                tokio::time::sleep(Duration::from_millis(LAG_MAX_MS)).await;
+                // The read is current even on a member that lags, because such a member asks the leader. A
+                // failure is ignored, because the watch itself reports outages.
+                let Ok(read) = feed.client.read(request.clone()).await else { continue };
+                let state = feed.state.borrow();
+                // A full buffer shows that the reader is slow, and not the member.
+                if state.received < due && !state.is_full() {
+                    break;
+                }
+                due = Some(read.revision);
+            }
+            feed.leave_member();
+        })
     }
 
     /// Waits for the next revision that changes a watched key, and returns its changes. The wait has no time
-    /// limit, and the future can be dropped at any time.
+    /// limit. The future can be dropped at any time, which loses no change and delays no failover.
     ///
     /// # Errors
     ///
     /// Fails if a member refuses the watch, for example because compaction has removed changes that the watch
-    /// has not yet returned. Also fails if an event cannot be decoded, or if no member with a leader answers
+    /// has not yet received. Also fails if an event cannot be decoded, or if no member with a leader answers
     /// within the client's timeout. After an outage, another call resumes without missing a change.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         self.next_reporting(|| {}).await
@@ -143,116 +181,54 @@ impl Watch {
     ///
     /// # Errors
     /// Those of [`Self::next`].
-    pub async fn next_reporting(&mut self, mut on_lost: impl FnMut()) -> Result<Changes, ClientError> {
+    pub async fn next_reporting(&mut self, on_lost: impl FnMut()) -> Result<Changes, ClientError> {
+        let changes = self.wait_for(State::pop, on_lost).await?;
+        self.seen = self.seen.max(Some(changes.revision));
+        Ok(changes)
+    }
+
+    /// Waits until `take` returns something, or the task has failed. Starts the task if it is not running.
+    async fn wait_for<T>(
+        &mut self,
+        take: impl Fn(&mut State) -> Option<T>,
+        mut on_lost: impl FnMut(),
+    ) -> Result<T, ClientError> {
+        let is_first = !std::mem::replace(&mut self.was_awaited, true);
+        if is_first && !self.has_begun() {
+            // Try again after a refusal from before the first call. For example, the cluster may have reached
+            // the start revision since then.
+            self.feed.state.send_modify(|state| state.failure = None);
+        }
+        let mut updates = self.feed.state.subscribe();
         loop {
-            match self.ready.pop_front() {
-                Some(Message::Changes(changes)) => {
-                    self.seen = self.seen.max(Some(changes.revision));
-                    return Ok(changes);
-                }
-                Some(Message::Seen(revision)) => {
-                    self.seen = self.seen.max(Some(revision));
-                    continue;
-                }
-                Some(Message::Error(form)) => {
-                    let address = self.body.take().map(|(address, _)| address);
-                    let address = address.expect("the error came from somewhere");
-                    let error = Box::new(form.error);
-                    let error = ClientError::Refused { error, address, outcome_unknown: None };
-                    if !self.client.inner.http.logs_in_after(&error) {
-                        return Err(error);
-                    }
-                    self.ready.clear();
-                }
-                Some(Message::Invalid) => {
-                    self.ready.clear();
-                    let (address, _) = self.body.take().expect("the event came from somewhere");
-                    let reason = "an event of the watch cannot be decoded".to_owned();
-                    return Err(ClientError::NotUnderstood {
-                        address,
-                        status: 200,
-                        reason,
-                        outcome_unknown: None,
-                    });
-                }
-                None => {}
-            }
-            if self.body.is_none() {
-                self.body = Some({
-                    let mut opening = Box::pin(self.open());
-                    tokio::select! {
-                        opened = &mut opening => opened?,
-                        () = tokio::time::sleep(Duration::from_millis(RESUME_MAX_MS)), if self.has_begun => {
-                            on_lost();
-                            opening.await?
-                        }
-                    }
+            let (mut outcome, mut report_at) = (None, None);
+            self.feed.state.send_if_modified(|state| {
+                outcome = take(state).map(Ok).or_else(|| {
+                    self.seen = state.received;
+                    state.failure.take().map(Err)
                 });
-                (self.has_begun, self.received_at) = (true, Instant::now());
-                self.input.clear();
+                report_at = state.report_at;
+                outcome.is_some()
+            });
+            if let Some(outcome) = outcome {
+                return outcome;
             }
-            let (_, body) = self.body.as_mut().expect("it was just opened");
-            let frame = tokio::time::timeout_at(
-                self.received_at + Duration::from_millis(UNRESPONSIVE_AFTER_MS),
-                body.frame(),
-            )
-            .await;
-            self.received_at = Instant::now();
-            match frame {
-                Ok(Some(Ok(frame))) => {
-                    // Search only the new bytes for the end of the event, because one event can span
-                    // thousands of frames.
-                    let mut searched = self.input.len().saturating_sub(1);
-                    self.input.extend_from_slice(&frame.into_data().unwrap_or_default());
-                    while let Some(end) = self.input[searched..].windows(2).position(|end| end == b"\n\n") {
-                        let event = self.input.split_to(std::mem::take(&mut searched) + end + 2);
-                        self.ready.extend(parse(&event));
+            if self.task.is_empty() {
+                self.task.spawn(Box::pin(self.feed.clone().run()));
+            }
+            tokio::select! {
+                biased;
+                _ = updates.changed() => {}
+                ended = self.task.join_next() => {
+                    if let Some(panic) = ended.and_then(|ended| ended.err()?.try_into_panic().ok()) {
+                        std::panic::resume_unwind(panic);
                     }
                 }
-                // The member is unresponsive, is stopping, or has lost its leader. The watch resumes at
-                // another member.
-                Ok(None | Some(Err(_))) | Err(_) => self.leave_member(),
+                Some(()) = OptionFuture::from(report_at.map(tokio::time::sleep_until)) => {
+                    self.feed.state.send_modify(|state| state.report_at = None);
+                    on_lost();
+                }
             }
         }
     }
-
-    async fn open(&self) -> Result<(Address, Incoming), ClientError> {
-        let mut path = self.path.clone();
-        if let Some(seen) = self.seen {
-            path += &format!("&from={}", seen.next());
-        }
-        let call = self.client.call(Method::GET, path, Bytes::new(), Repeat::Concurrently);
-        // Ask a member that has no leader to refuse the watch. The exception is a new watch on a client with
-        // only one address: even without a leader, that one member can send the history that it has.
-        let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
-        self.client.inner.http.open(&Call { needs_leader, ..call }).await
-    }
-}
-
-/// Parses one server-sent event of the watch stream into messages.
-fn parse(event: &[u8]) -> Vec<Message> {
-    let mut messages = Vec::new();
-    let mut id = None;
-    let mut data = Vec::new();
-    let mut is_error = false;
-    for line in event.split(|byte| *byte == b'\n') {
-        if let Some(value) = line.strip_prefix(ID) {
-            id = std::str::from_utf8(value.trim_ascii()).ok().and_then(|id| id.parse().ok()).map(Revision);
-        } else if let Some(value) = line.strip_prefix(DATA) {
-            data.extend_from_slice(value.trim_ascii());
-        } else if let Some(value) = line.strip_prefix(KIND) {
-            is_error = value.trim_ascii() == b"error";
-        }
-    }
-    if is_error {
-        messages.extend(serde_json::from_slice(&data).ok().map(|form| Message::Error(Box::new(form))));
-    } else if let Ok(form) = serde_json::from_slice::<ChangesForm>(&data)
-        && let Ok(events) = form.events(Encoding::Base64)
-    {
-        messages.push(Message::Changes(Changes { revision: Revision(form.revision), events }));
-    } else if id.is_some() && !data.is_empty() {
-        messages.push(Message::Invalid);
-    }
-    messages.extend(id.map(Message::Seen));
-    messages
 }

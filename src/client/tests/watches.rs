@@ -1,0 +1,203 @@
+//! Watches and mirrors, against a node whose streams the test writes.
+
+use std::convert::Infallible;
+
+use data_encoding::BASE64;
+use futures::{FutureExt, stream};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::*;
+
+/// Time after which a test counts as hanging.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// One request that waits for the test to answer it.
+struct Asked {
+    uri: String,
+    body: Json,
+    /// Takes the chunks of a successful response. Dropping it ends the response.
+    reply: mpsc::Sender<String>,
+}
+
+struct ScriptedNode {
+    client: KvClient,
+    requests: mpsc::UnboundedReceiver<Asked>,
+}
+
+impl ScriptedNode {
+    async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = client(&[listener.local_addr().unwrap()]);
+        let (sender, requests) = mpsc::unbounded_channel();
+        let router = Router::new().fallback(async move |uri: Uri, body: Body| {
+            let (reply, mut chunks) = mpsc::channel(1);
+            let body = serde_json::from_slice(&body).unwrap_or(Json::Null);
+            sender.send(Asked { uri: uri.to_string(), body, reply }).ok();
+            let chunks = stream::poll_fn(move |context| {
+                chunks.poll_recv(context).map(|it| it.map(Ok::<_, Infallible>))
+            });
+            axum::body::Body::from_stream(chunks)
+        });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        Self { client, requests }
+    }
+
+    async fn asked(&mut self) -> Asked {
+        in_time(self.requests.recv()).await.unwrap()
+    }
+}
+
+impl Asked {
+    async fn send(&self, chunk: impl ToString) {
+        self.reply.send(chunk.to_string()).await.unwrap();
+    }
+}
+
+async fn in_time<T>(work: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, work).await.expect("the test does not hang")
+}
+
+fn kv(key: &str, value: &str) -> Json {
+    let (key, value) = (BASE64.encode(key.as_bytes()), BASE64.encode(value.as_bytes()));
+    json!({"key": key, "value": value, "create_revision": 1, "mod_revision": 1, "version": 1, "lease": 0})
+}
+
+fn puts(revision: u64, pairs: &[(&str, &str)]) -> String {
+    let changes: Vec<_> = pairs.iter().map(|(key, value)| json!({"put": kv(key, value)})).collect();
+    format!("id: {revision}\ndata: {}\n\n", json!({"revision": revision, "changes": changes}))
+}
+
+fn failure(error: &KvError) -> String {
+    format!("event: error\ndata: {}\n\n", json!({"error": ErrorBody::from(error)}))
+}
+
+#[tokio::test]
+async fn watch_opens_and_resumes_without_being_read_and_closes_when_dropped() {
+    let mut node = ScriptedNode::start().await;
+    let mut watch = node.client.watch(&KeyRange::all(), None).unwrap();
+    let first = node.asked().await;
+    assert!(watch.started().now_or_never().is_none(), "the start revision is not known yet");
+    first.send("id: 4\n\n").await;
+    in_time(watch.started()).await.unwrap();
+    first.send(puts(5, &[("a", "1")])).await;
+    drop(first);
+
+    let second = node.asked().await;
+    assert!(second.uri.ends_with("&from=6"), "{}", second.uri);
+    second.send(puts(6, &[("a", "2")])).await;
+    for revision in [Revision(5), Revision(6)] {
+        assert_eq!(in_time(watch.next()).await.unwrap().revision, revision);
+        assert_eq!(watch.revision(), Some(revision));
+    }
+    drop(watch);
+    in_time(second.reply.closed()).await;
+}
+
+#[tokio::test]
+async fn unread_watch_stops_its_member_and_loses_nothing() {
+    let mut node = ScriptedNode::start().await;
+    let mut watch = node.client.watch(&KeyRange::all(), Some(Revision(1))).unwrap();
+    let (stream, value) = (node.asked().await, "x".repeat(256 * 1024));
+    let mut sent = 0;
+    while timeout(Duration::from_secs(1), stream.send(puts(sent + 1, &[("a", &value)]))).await.is_ok() {
+        sent += 1;
+        assert!(sent < 256, "the client and the sockets have taken 64 MiB");
+    }
+    for revision in 1..=sent {
+        assert_eq!(in_time(watch.next()).await.unwrap().revision, Revision(revision));
+    }
+}
+
+#[tokio::test]
+async fn watch_returns_its_buffer_before_an_error_and_then_tries_again() {
+    let mut node = ScriptedNode::start().await;
+    let mut watch = node.client.watch(&KeyRange::all(), Some(Revision(1))).unwrap();
+    let compacted = KvError::Compacted { requested: Revision(2), compacted: Revision(9) };
+    let stream = node.asked().await;
+    stream.send(puts(1, &[("a", "1")]) + &failure(&compacted)).await;
+    in_time(stream.reply.closed()).await;
+    assert_eq!(watch.next().await.unwrap().revision, Revision(1));
+    assert_eq!(watch.next().await.unwrap_err().code(), "compacted");
+    let (changes, ()) =
+        tokio::join!(watch.next(), async { node.asked().await.send(puts(2, &[("a", "2")])).await });
+    assert_eq!(changes.unwrap().revision, Revision(2));
+}
+
+#[test]
+fn watch_that_was_made_outside_a_runtime_opens_when_it_is_read() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut node = runtime.block_on(ScriptedNode::start());
+    let mut watch = node.client.watch(&KeyRange::all(), None).unwrap();
+    let (changes, ()) = runtime.block_on(async {
+        tokio::join!(watch.next(), async { node.asked().await.send(puts(2, &[("a", "2")])).await })
+    });
+    assert_eq!(changes.unwrap().revision, Revision(2));
+}
+
+fn contents(view: &View<u32>) -> Vec<(&str, u32)> {
+    view.iter().map(|(key, value)| (std::str::from_utf8(key).unwrap(), *value)).collect()
+}
+
+#[tokio::test]
+async fn mirror_shows_only_whole_states_and_reports_bad_values_by_key() {
+    let mut node = ScriptedNode::start().await;
+    let client = node.client.clone();
+    let (mirror, ()) = tokio::join!(client.mirror_json::<u32>("p/"), async {
+        node.asked().await.send(json!({"revision": 4, "kvs": [kv("p/a", "1")], "more": true})).await;
+        let second_page = node.asked().await;
+        assert_eq!(second_page.body["revision"], 4);
+        second_page.send(json!({"revision": 6, "kvs": [kv("p/b", "bad")], "more": false})).await;
+    });
+    let mut mirror = mirror.unwrap();
+    let first = mirror.view();
+
+    let stream = node.asked().await;
+    assert!(stream.uri.ends_with("&from=5"), "{}", stream.uri);
+    stream.send(puts(5, &[("p/a", "bad"), ("p/b", "2")])).await;
+    in_time(mirror.changed()).await;
+    for (view, revision, valid, invalid) in
+        [(first, 4, ("p/a", 1), "p/b"), (mirror.view(), 5, ("p/b", 2), "p/a")]
+    {
+        assert_eq!(
+            (view.revision(), contents(&view), view.get(invalid)),
+            (Revision(revision), vec![valid], None)
+        );
+        assert_eq!(Vec::from_iter(view.invalid().map(|(key, _)| key)), [invalid]);
+    }
+
+    println!("phase: the old state stays until all pages of the new one have arrived");
+    stream.send(failure(&KvError::Compacted { requested: Revision(6), compacted: Revision(9) })).await;
+    node.asked().await.send(json!({"revision": 9, "kvs": [kv("p/c", "3")], "more": true})).await;
+    let second_page = node.asked().await;
+    in_time(mirror.changed()).await;
+    let view = mirror.view();
+    assert_eq!((contents(&view), view.is_in_touch()), (vec![("p/b", 2)], false));
+    assert_eq!(view.error().unwrap().code(), "compacted");
+    second_page.send(json!({"revision": 9, "kvs": [kv("p/d", "4")], "more": false})).await;
+    drop(second_page);
+    in_time(mirror.changed()).await;
+    let view = mirror.view();
+    assert_eq!(contents(&view), [("p/c", 3), ("p/d", 4)]);
+    assert!(view.is_in_touch() && view.error().is_none() && view.invalid().len() == 0);
+
+    let stream = node.asked().await;
+    drop(mirror);
+    in_time(stream.reply.closed()).await;
+}
+
+#[tokio::test]
+async fn mirror_is_out_of_touch_while_its_member_lags() {
+    let mut node = ScriptedNode::start().await;
+    let client = node.client.clone();
+    let page = |revision| json!({"revision": revision, "kvs": [], "more": false});
+    let (mirror, ()) = tokio::join!(client.mirror("p/"), async { node.asked().await.send(page(4)).await });
+    let (mut mirror, stream) = (mirror.unwrap(), node.asked().await);
+    for _ in 0..2 {
+        assert!(mirror.view().is_in_touch());
+        stream.send("id: 4\n\n").await;
+        node.asked().await.send(page(9)).await;
+    }
+    in_time(mirror.changed()).await;
+    assert!(!mirror.view().is_in_touch());
+}
