@@ -17,6 +17,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aspen_client::environment::{self, DEFAULT_ADDR};
 use aspen_client::{Address, Login};
 use aspen_model::ClusterId;
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
@@ -38,7 +39,6 @@ pub use self::restore::{RestoreArgs, RestoreUsers};
 pub use self::undo::UndoArgs;
 pub use self::usage::{DuArgs, TopArgs};
 pub use self::users::{Access, AccountArgs, AuthCommand, PermittedKeys, RoleCommand, UserCommand};
-use crate::local_node::DEFAULT_ADDR;
 
 /// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
@@ -68,7 +68,7 @@ pub struct Globals {
     #[arg(
         long,
         global = true,
-        env = "ASPEN_ADDR",
+        env = environment::ADDR,
         hide_env_values = true,
         value_name = "http://HOST:PORT",
         value_delimiter = ','
@@ -76,12 +76,12 @@ pub struct Globals {
     pub addr: Vec<Address>,
 
     /// Accept responses only from this cluster, and remember it [default: the cluster last seen at --addr]
-    #[arg(long, global = true, env = "ASPEN_CLUSTER_ID", value_name = "ID")]
+    #[arg(long, global = true, env = environment::CLUSTER_ID, value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 
     /// File that contains the bearer token [default: for the local node, its own token if that is readable
     /// and --cert is not given]
-    #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE", value_parser = home_path())]
+    #[arg(long, global = true, env = environment::TOKEN_FILE, value_name = "FILE", value_parser = home_path())]
     pub token_file: Option<PathBuf>,
 
     /// Log in as this user instead of sending a token [default: without a token file, ASPEN_USER]
@@ -100,15 +100,15 @@ pub struct Globals {
     /// PEM file with the CA certificates for the https:// addresses in --addr [default: on a member with
     /// auto_tls, the cluster's CA; otherwise the local node's certificate for that node, and the system's CAs
     /// for others]
-    #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert", value_parser = home_path())]
+    #[arg(long, global = true, env = environment::CA_CERT, value_name = "FILE", alias = "cacert", value_parser = home_path())]
     pub ca_cert: Option<PathBuf>,
 
     /// PEM file with a client certificate, for nodes that require one
-    #[arg(long, global = true, env = "ASPEN_CERT", value_name = "FILE", value_parser = home_path())]
+    #[arg(long, global = true, env = environment::CERT, value_name = "FILE", value_parser = home_path())]
     pub cert: Option<PathBuf>,
 
     /// PEM file with the private key of --cert [default: the file of --cert]
-    #[arg(long, global = true, env = "ASPEN_CERT_KEY", value_name = "FILE", value_parser = home_path())]
+    #[arg(long, global = true, env = environment::CERT_KEY, value_name = "FILE", value_parser = home_path())]
     pub cert_key: Option<PathBuf>,
 
     /// Print results and errors as JSON

@@ -10,17 +10,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 use std::path::{Path, PathBuf};
 
 use aspen_access::cluster_secret::ClusterSecrets;
+use aspen_client::environment::{DEFAULT_ADDR, Environment, SETTINGS_FILE};
 use aspen_client::tls::read_certificates;
 use aspen_client::token::HttpToken;
-use aspen_client::{Address, home, text};
+use aspen_client::{Address, text};
 use aspen_transport::secret_file;
 use serde::Deserialize;
 
 use self::error::LocalNodeError;
-
-/// Path of the node's settings file when systemd runs the node as `aspen.service`. It is used unless
-/// `ASPEN_CONFIG` names another file.
-const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
 /// The directory with the credentials of `aspen.service` while that unit runs. The path is the same wherever
 /// the original files are kept. Only root can read the credentials.
@@ -34,9 +31,6 @@ const SECRET_CREDENTIAL: &str = "cluster-secret";
 
 /// Largest settings file that a node accepts.
 const SETTINGS_MAX_BYTES: u64 = 1024 * 1024;
-
-/// The address on which a node listens for clients if its settings have no `http_addr`.
-pub(super) const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 4600);
 
 /// The settings of this machine's node that a client needs to connect to it.
 #[derive(Default, Deserialize)]
@@ -69,8 +63,7 @@ impl LocalNode {
     }
 
     fn settings_file() -> PathBuf {
-        let named = env::var_os("ASPEN_CONFIG").filter(|path| !path.is_empty());
-        home::expand(named.map_or_else(|| SETTINGS_FILE.into(), PathBuf::from))
+        Environment::of_process().settings_file()
     }
 
     fn read(path: &Path) -> Result<Self, LocalNodeError> {

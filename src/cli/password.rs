@@ -8,8 +8,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aspen_access::declared::{self, Password};
-use aspen_client::{home, printable, text};
-use aspen_transport::secret_file;
+use aspen_client::environment::{Environment, PasswordFileError};
+use aspen_client::{printable, text};
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
 
 use crate::args::{AccountArgs, Globals, PutArgs};
@@ -28,8 +28,8 @@ const TYPED_LINE_BYTES: usize = 4096;
 /// Returns the user name and password to log in with, or `None` if no user was named. The password comes from
 /// a file, an environment variable or a prompt, in that order.
 pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
-    let inherited = || variable("ASPEN_USER").filter(|_| globals.token_file.is_none());
-    let user = match globals.user.clone().or_else(inherited) {
+    let environment = Environment::of_process();
+    let user = match globals.user.clone().or_else(|| environment.user(globals.token_file.as_deref())) {
         Some(user) if user.contains(':') && !is_supplied(globals) => {
             return Err(PasswordError::InArgument.into());
         }
@@ -40,9 +40,12 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
     // Skip a password file that is not a regular file if `SHELL_VARIABLE` is set. Such a file is a pipe that
     // the interactive shell has already read, and the shell passes the password in that variable.
     let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
-    let password = if let Some(path) = file_of(globals).filter(is_readable) {
-        read_file(&path)?
-    } else if let Some(password) = variable(SHELL_VARIABLE).or_else(|| variable("ASPEN_PASSWORD")) {
+    let file = file_of(globals).filter(is_readable);
+    let supplied = match variable(SHELL_VARIABLE) {
+        Some(password) if file.is_none() => Some(password),
+        _ => environment.password(file.as_deref())?,
+    };
+    let password = if let Some(password) = supplied {
         password
     } else {
         let tty = open_terminal().ok_or_else(|| PasswordError::Missing { user: user.clone() })?;
@@ -54,15 +57,16 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
 /// Returns a warning if `ASPEN_USER` is ignored because a token file is given. The user should know, because
 /// the token may have more permissions than `ASPEN_USER` has.
 pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
-    let is_ignored =
-        globals.user.is_none() && globals.token_file.is_some() && variable("ASPEN_USER").is_some();
+    let is_ignored = globals.user.is_none()
+        && globals.token_file.is_some()
+        && Environment::of_process().user(None).is_some();
     is_ignored.then_some(
         "ASPEN_USER is ignored, and the command has the permissions of the token in --token-file or ASPEN_TOKEN_FILE. To log in instead, pass --user NAME",
     )
 }
 
 fn file_of(globals: &Globals) -> Option<PathBuf> {
-    globals.password_file.clone().or_else(|| Some(home::expand(variable("ASPEN_PASSWORD_FILE")?.into())))
+    globals.password_file.clone().or_else(|| Environment::of_process().password_file())
 }
 
 /// Refuses a put that would read its value from the same pipe as the password. Reading the password empties
@@ -84,8 +88,8 @@ pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(),
 /// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a
 /// colon in the user's name as etcdctl's `NAME:PASSWORD`.
 fn is_supplied(globals: &Globals) -> bool {
-    let variables = ["ASPEN_PASSWORD_FILE", SHELL_VARIABLE, "ASPEN_PASSWORD"];
-    globals.password_file.is_some() || variables.into_iter().any(|name| variable(name).is_some())
+    let is_in_variable = matches!(Environment::of_process().password(None), Ok(Some(_)));
+    file_of(globals).is_some() || is_in_variable || variable(SHELL_VARIABLE).is_some()
 }
 
 /// Reads a user's new password from a file, the standard input or the terminal.
@@ -94,7 +98,7 @@ pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<
         return Err(PasswordError::InArgument.into());
     }
     let password = match &account.new_password_file {
-        Some(path) if path != Path::new("-") => read_file(path)?,
+        Some(path) if path != Path::new("-") => Environment::of_process().read_password(path)?,
         Some(stdin) if !io::stdin().is_terminal() => {
             line_of(&read_input(stdin, terminal, TYPED_LINE_BYTES)?)?
         }
@@ -123,15 +127,15 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads a password from a file or a pipe, by the same rules with which a node reads a user's
-/// `password_file`.
-fn read_file(path: &Path) -> Result<String, CliError> {
-    let credentials = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
-    let secret = secret_file::read_once(path, credentials.as_deref())?;
-    if secret.expose().contains('\n') {
-        return Err(PasswordError::Invalid(declared::PasswordError::NotOneLine).into());
+impl From<PasswordFileError> for CliError {
+    fn from(error: PasswordFileError) -> Self {
+        match error {
+            PasswordFileError::File(error) => error.into(),
+            PasswordFileError::NotOneLine => {
+                PasswordError::Invalid(declared::PasswordError::NotOneLine).into()
+            }
+        }
     }
-    Ok(secret.expose().to_owned())
 }
 
 fn line_of(bytes: &[u8]) -> Result<String, PasswordError> {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::tls::{Connector, TlsFiles};
 use aspen_client::token::HttpToken;
-use aspen_client::{Address, BuildError};
+use aspen_client::{Address, BuildError, environment};
 
 use crate::args::Globals;
 use crate::local_node::LocalNode;
@@ -19,8 +19,7 @@ use crate::local_node::error::LocalNodeError;
 
 impl Globals {
     pub(super) fn tls_files(&self) -> TlsFiles {
-        let identity = self.cert.clone().map(|cert| (cert.clone(), self.cert_key.clone().unwrap_or(cert)));
-        TlsFiles { authorities: self.ca_cert.clone(), identity }
+        environment::tls_files(self.ca_cert.clone(), self.cert.clone(), self.cert_key.clone())
     }
 
     /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::{env, process};
 
 use anstyle::Style;
-use aspen_client::printable;
+use aspen_client::{environment, printable};
 use aspen_transport::ticket::join::JoinTicket;
 use clap::Parser;
 use clap::error::{ContextValue, ErrorKind};
@@ -85,7 +85,7 @@ fn shown(error: &clap::Error, arguments: &[OsString]) -> String {
     // Search the complete arguments for passwords too, and not only the values that clap quotes. From a
     // comma-separated list, clap quotes only the refused item. That item may be a fragment of a password, and
     // not recognisable on its own.
-    let given = arguments.iter().cloned().chain(env::var_os("ASPEN_ADDR"));
+    let given = arguments.iter().cloned().chain(env::var_os(environment::ADDR));
     let text = given.fold(error.to_string(), |text, given| {
         printable::without_passwords_of(&text, &given.to_string_lossy())
     });

@@ -25,6 +25,8 @@ mod cluster;
 pub mod cluster_header;
 mod cluster_pin;
 mod codes;
+#[doc(hidden)]
+pub mod environment;
 mod error;
 mod gateway;
 mod history;
@@ -38,6 +40,8 @@ mod nodes;
 pub mod printable;
 mod request;
 mod retry;
+#[doc(hidden)]
+pub mod secret_file;
 mod session_pool;
 #[cfg(test)]
 mod tests;
@@ -65,6 +69,7 @@ pub use self::known_clusters::{KnownClusters, state_home};
 pub use address::{Address, ParseAddressError};
 pub use any_connector::{AnyConnector, AnyStream};
 pub use backup::{BackupBody, BackupFormat};
+pub use environment::EnvError;
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::Held;
 pub use login::Login;

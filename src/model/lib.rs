@@ -33,6 +33,8 @@ mod requests;
 mod restore;
 mod restore_id;
 mod revision;
+#[doc(hidden)]
+pub mod shell;
 mod size;
 mod upgrade;
 mod version;

@@ -1,8 +1,9 @@
 //! Formats the commands that error and log messages suggest, so that they work when they are pasted into a
 //! shell.
 
-use std::ffi::OsStr;
 use std::path::{self, Path};
+
+pub use aspen_model::shell::{PLACEHOLDER, quoted};
 
 /// The command that runs `verify`, `repair` or `recover` on a data directory. The path is made absolute,
 /// because the reader of a log does not share the node's working directory.
@@ -15,24 +16,6 @@ pub fn offline_command(subcommand: &str, dir: &Path) -> String {
 pub fn quoted_absolute(path: &Path) -> String {
     let absolute = path::absolute(if path.as_os_str().is_empty() { Path::new(".") } else { path });
     quoted(absolute.as_deref().unwrap_or(path))
-}
-
-/// Printed in place of text that cannot be quoted for every shell, such as a key with control characters.
-pub const PLACEHOLDER: &str = "UNPRINTABLE_TEXT";
-
-/// Quotes a path or other text as one word for sh, bash, zsh and fish. Returns the [`PLACEHOLDER`] if the
-/// text is not UTF-8 or has control characters.
-pub fn quoted(word: impl AsRef<OsStr>) -> String {
-    let text = word.as_ref().to_str().filter(|text| !text.contains(char::is_control)).unwrap_or(PLACEHOLDER);
-    let is_plain = |character: char| character.is_ascii_alphanumeric() || "/._-+:,@".contains(character);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    // For a single quote, a backslash or a backquote, close the quotes, escape the character, and reopen
-    // them. fish reads a backslash as an escape even inside quotes, and Aspen's messages use backquotes to
-    // enclose commands.
-    let escaped = |it: char| if r"'\`".contains(it) { format!(r"'\{it}'") } else { it.to_string() };
-    format!("'{}'", text.chars().map(escaped).collect::<String>())
 }
 
 #[cfg(test)]

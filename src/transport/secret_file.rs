@@ -1,27 +1,14 @@
-//! Reads files that hold a secret key or a token.
+//! Reads secret keys and tokens from files, by the rules of [`aspen_client::secret_file`].
 //!
-//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other
-//! users can access is refused, because its secret may have leaked. systemd's credential files may be
-//! group-readable, because the access control list for the unit's user makes them look that way. They are
-//! refused only if other users can access them.
-//!
-//! # Invariants
-//!
-//! A file that is larger than `SECRET_FILE_MAX_BYTES` is refused as soon as reading passes that limit.
+//! A secret must never be shown, so the debug output of [`Secret`] omits it.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use aspen_client::text::{self, EncodingError};
+pub use aspen_client::secret_file::{SecretFileError, check_mode};
 use aspen_client::token::HttpToken;
+use aspen_client::{secret_file, text};
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
-
-/// Size limit of a file that holds a key or a token. Two tokens of the maximum length, encoded in UTF-16,
-/// take a quarter of it.
-const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 
 /// The text of a key or token, with surrounding white space trimmed. It is never empty.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
@@ -47,50 +34,6 @@ impl Secret {
     }
 }
 
-/// Why a secret file is refused.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretFileError {
-    /// An I/O error occurred while the file was opened or read.
-    #[error("cannot read the secret file {}: {source}. Check the path and its owner", path.display())]
-    Read {
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// The path names a directory, a pipe or a device, and not a regular file.
-    #[error("the secret file {} is not a regular file", path.display())]
-    NotAFile { path: PathBuf },
-    /// The file's mode grants access to its group or to other users.
-    #[error(
-        "the secret file {} can be read by others (mode {mode:04o}), so the secret may have leaked. Run \
-         `chmod 600 {}`, and replace the secret if other users had access to this machine. If its file system \
-         has fixed modes, keep the file on another one",
-        path.display(),
-        aspen_store::suggest::quoted(path)
-    )]
-    Exposed {
-        path: PathBuf,
-        /// Its permissions.
-        mode: u32,
-    },
-    /// The file is larger than `SECRET_FILE_MAX_BYTES`.
-    #[error("the secret file {} is larger than {SECRET_FILE_MAX_BYTES} bytes. Check that the path names the right file", path.display())]
-    TooLong { path: PathBuf },
-    /// The file's contents cannot be decoded as text.
-    #[error("cannot read the secret file {}: {source}", path.display())]
-    Encoding {
-        path: PathBuf,
-        /// Why decoding failed.
-        source: EncodingError,
-    },
-    /// The file has only comments: all of its lines begin with `#`.
-    #[error("the secret file {} has only comments. Write the secret on a line that does not begin with '#'", path.display())]
-    OnlyComments { path: PathBuf },
-    /// The file is empty, or has only white space.
-    #[error("the secret file {} is empty. Write the secret into it", path.display())]
-    Empty { path: PathBuf },
-}
-
 /// Reads the secret in the file at `path`, skipping comments and empty lines. Only the file's owner may have
 /// access to it, except that a file under systemd's `credentials_dir` may also be readable by its group.
 ///
@@ -98,7 +41,7 @@ pub enum SecretFileError {
 ///
 /// A [`SecretFileError`] that says what is wrong with the file.
 pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
-    secret_in(&read_text(path, credentials_dir)?, path.to_owned())
+    secret_file::read(path, credentials_dir).map(Secret)
 }
 
 /// Like [`read`], but also accepts a pipe, such as `<(pass show aspen)`. Use it only for a secret that is
@@ -108,25 +51,13 @@ pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, Secre
 ///
 /// Those of [`read`].
 pub fn read_once(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
-    let is_pipe = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
-    if is_pipe {
-        secret_in(&open_and_read(path, credentials_dir)?, path.to_owned())
-    } else {
-        read(path, credentials_dir)
-    }
-}
-
-fn secret_in(saved: &str, path: PathBuf) -> Result<Secret, SecretFileError> {
-    Secret::new(&text::secret_lines(saved).join("\n")).ok_or_else(|| match text::lines(saved).next() {
-        Some(_) => SecretFileError::OnlyComments { path },
-        None => SecretFileError::Empty { path },
-    })
+    secret_file::read_once(path, credentials_dir).map(Secret)
 }
 
 /// Checks a file with a token or a shared secret for likely mistakes, and returns a warning if it finds one.
 /// For example, quotes around a secret are read as part of the secret.
 pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
-    let saved = read_text(path, credentials_dir).ok()?;
+    let saved = secret_file::read_text(path, credentials_dir).ok()?;
     let secrets = text::secret_lines(&saved);
     let doubt = if secrets.iter().any(|secret| text::is_quoted(secret)) {
         "has a secret in quotes. The quotes are part of the secret; if that is not intended, remove them"
@@ -140,51 +71,13 @@ pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     Some(format!("the secret file {} {doubt}", path.display()))
 }
 
-/// Checks that only its owner has access to a secret file. A file under systemd's `credentials_dir` may also
-/// be accessible to its group.
-///
-/// # Errors
-///
-/// [`SecretFileError::Exposed`] if the file's mode grants more than that.
-pub fn check_mode(
-    path: &Path,
-    metadata: &fs::Metadata,
-    credentials_dir: Option<&Path>,
-) -> Result<(), SecretFileError> {
-    let mode = metadata.mode() & 0o7777;
-    let is_credential = credentials_dir.is_some_and(|dir| path.starts_with(dir));
-    let forbidden = if is_credential { 0o007 } else { 0o077 };
-    if mode & forbidden != 0 {
-        return Err(SecretFileError::Exposed { path: path.to_owned(), mode });
-    }
-    Ok(())
-}
-
-fn read_text(path: &Path, credentials_dir: Option<&Path>) -> Result<String, SecretFileError> {
-    let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
-    // Check the type before opening the file, because opening a pipe would wait for its other end.
-    if !fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(SecretFileError::NotAFile { path: path.to_owned() });
-    }
-    open_and_read(path, credentials_dir)
-}
-
-fn open_and_read(path: &Path, credentials_dir: Option<&Path>) -> Result<String, SecretFileError> {
-    let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
-    let file = File::open(path).map_err(failed)?;
-    check_mode(path, &file.metadata().map_err(failed)?, credentials_dir)?;
-    let mut bytes = Vec::new();
-    let length = file.take(SECRET_FILE_MAX_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if length as u64 > SECRET_FILE_MAX_BYTES {
-        return Err(SecretFileError::TooLong { path: path.to_owned() });
-    }
-    text::decode(&bytes).map_err(|source| SecretFileError::Encoding { path: path.to_owned(), source })
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
+    use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
+    use std::path::PathBuf;
+
+    use aspen_client::secret_file::SECRET_FILE_MAX_BYTES;
 
     use super::*;
 

@@ -1,0 +1,220 @@
+//! The environment variables that configure a client. The command `aspen` uses the same names and rules, so a
+//! program reaches the same cluster with the same identity.
+//!
+//! # Invariants
+//!
+//! No error contains a password or a token.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use crate::secret_file::{self, SecretFileError};
+use crate::tls::TlsFiles;
+use crate::token::HttpToken;
+use crate::{BuildError, KnownClusters, KvClient, KvClientBuilder, Login, home, printable};
+
+pub const ADDR: &str = "ASPEN_ADDR";
+pub const CLUSTER_ID: &str = "ASPEN_CLUSTER_ID";
+pub const TOKEN_FILE: &str = "ASPEN_TOKEN_FILE";
+pub const CA_CERT: &str = "ASPEN_CA_CERT";
+pub const CERT: &str = "ASPEN_CERT";
+pub const CERT_KEY: &str = "ASPEN_CERT_KEY";
+const USER: &str = "ASPEN_USER";
+const PASSWORD_FILE: &str = "ASPEN_PASSWORD_FILE";
+const PASSWORD: &str = "ASPEN_PASSWORD";
+
+/// The address on which a node listens for clients if its settings have no `http_addr`.
+pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 4600);
+
+/// Path of the node's settings file when systemd runs the node as `aspen.service`.
+pub const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
+
+/// Why the environment does not describe a client.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EnvError {
+    /// A variable, or the file that it names, cannot be used.
+    #[error("cannot use {variable}: {reason}")]
+    #[non_exhaustive]
+    Invalid {
+        /// The variable's name.
+        variable: &'static str,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// `ASPEN_USER` is set, but its password is not.
+    #[error("ASPEN_USER needs a password; set ASPEN_PASSWORD_FILE or ASPEN_PASSWORD")]
+    NoPassword,
+    /// `ASPEN_ADDR` is not set, and this machine has a node with settings, which may listen at any address.
+    #[error(
+        "ASPEN_ADDR is not set, and a program does not read the settings of this machine's node; set the variables that `aspen client add NAME --token --out DIR` prints"
+    )]
+    NoAddress,
+    /// The client cannot be built from these settings.
+    #[error(transparent)]
+    Build(#[from] BuildError),
+}
+
+/// Why a password file is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum PasswordFileError {
+    #[error(transparent)]
+    File(#[from] SecretFileError),
+    #[error("the file has several lines. Write only the password, on one line")]
+    NotOneLine,
+}
+
+impl KvClientBuilder {
+    /// Returns a builder with the settings of the environment variables that the command `aspen` reads.
+    /// `aspen client add NAME --token --out DIR` writes the files for a program, and prints these variables.
+    ///
+    /// | variable | meaning |
+    /// |---|---|
+    /// | `ASPEN_ADDR` | the members' addresses, separated by commas; by default `http://127.0.0.1:4600` |
+    /// | `ASPEN_TOKEN_FILE` | the file with the bearer token |
+    /// | `ASPEN_USER` | the user to log in as, unless a token file is set |
+    /// | `ASPEN_PASSWORD_FILE`, or else `ASPEN_PASSWORD` | that user's password; the file must have mode 0600 |
+    /// | `ASPEN_CA_CERT` | the PEM file with the CAs for `https://` addresses; by default the system's CAs |
+    /// | `ASPEN_CERT`, `ASPEN_CERT_KEY` | the PEM files with a client certificate and its key; by default one file has both |
+    /// | `ASPEN_CLUSTER_ID` | the only cluster to accept; by default the one that this user last saw at the addresses ([`KnownClusters::of_user`]) |
+    ///
+    /// Unlike `aspen`, a program never prompts for a password, and never reads the settings or secrets of a
+    /// node on its machine. So if that node has a settings file, `ASPEN_ADDR` must be set.
+    ///
+    /// ```no_run
+    /// # fn main() -> Result<(), aspen_client::EnvError> {
+    /// use std::time::Duration;
+    ///
+    /// let client = aspen_client::KvClientBuilder::from_env()?.timeout(Duration::from_secs(60)).build()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`EnvError`].
+    pub fn from_env() -> Result<Self, EnvError> {
+        let builder = Environment::of_process().builder()?;
+        Ok(Self { known_clusters: KnownClusters::of_user(), ..builder })
+    }
+}
+
+impl KvClient {
+    /// Builds a client from the environment variables that [`KvClientBuilder::from_env`] lists. Nothing is
+    /// sent yet.
+    ///
+    /// # Errors
+    /// [`EnvError`].
+    pub fn from_env() -> Result<Self, EnvError> {
+        Ok(KvClientBuilder::from_env()?.build()?)
+    }
+}
+
+/// The variables of a process.
+pub struct Environment(BTreeMap<OsString, OsString>);
+
+impl Environment {
+    pub fn of_process() -> Self {
+        Self(std::env::vars_os().collect())
+    }
+
+    /// The user to log in as. A token file wins over the variable.
+    pub fn user(&self, token_file: Option<&Path>) -> Option<String> {
+        self.text(USER).filter(|_| token_file.is_none())
+    }
+
+    pub fn password_file(&self) -> Option<PathBuf> {
+        Some(home::expand(self.text(PASSWORD_FILE)?.into()))
+    }
+
+    /// Reads the password in `file`, which may be a pipe. Without a file, returns that of the variable.
+    ///
+    /// # Errors
+    /// [`PasswordFileError`].
+    pub fn password(&self, file: Option<&Path>) -> Result<Option<String>, PasswordFileError> {
+        file.map_or_else(|| Ok(self.text(PASSWORD)), |path| self.read_password(path).map(Some))
+    }
+
+    /// Reads a password by the rules with which a node reads a user's `password_file`.
+    ///
+    /// # Errors
+    /// [`PasswordFileError`].
+    pub fn read_password(&self, path: &Path) -> Result<String, PasswordFileError> {
+        let password = secret_file::read_once(path, self.get("CREDENTIALS_DIRECTORY").map(Path::new))?;
+        if password.contains('\n') { Err(PasswordFileError::NotOneLine) } else { Ok(password) }
+    }
+
+    /// The path of the settings of this machine's node. The file need not exist.
+    pub fn settings_file(&self) -> PathBuf {
+        let named = self.get("ASPEN_CONFIG").filter(|path| !path.is_empty());
+        home::expand(named.map_or_else(|| SETTINGS_FILE.into(), PathBuf::from))
+    }
+
+    fn builder(&self) -> Result<KvClientBuilder, EnvError> {
+        let addresses = match self.get(ADDR) {
+            Some(list) => {
+                let list = list.to_string_lossy();
+                list.split(',').map(|address| parse(ADDR, address, &list)).collect::<Result<_, _>>()?
+            }
+            None if matches!(self.settings_file().try_exists(), Ok(false)) => vec![DEFAULT_ADDR.into()],
+            None => return Err(EnvError::NoAddress),
+        };
+        let cluster_id = self.get(CLUSTER_ID).map(|id| id.to_string_lossy());
+        let token_file = self.path(TOKEN_FILE)?;
+        let token = token_file.as_deref().map(HttpToken::read).transpose();
+        Ok(KvClientBuilder {
+            addresses,
+            cluster_id: cluster_id.map(|id| parse(CLUSTER_ID, &id, &id)).transpose()?,
+            token: token.map_err(|error| invalid(TOKEN_FILE, error))?,
+            login: self.user(token_file.as_deref()).map(|user| self.login(user)).transpose()?,
+            tls: tls_files(self.path(CA_CERT)?, self.path(CERT)?, self.path(CERT_KEY)?),
+            ..KvClientBuilder::default()
+        })
+    }
+
+    fn login(&self, user: String) -> Result<Login, EnvError> {
+        let password = self.password(self.password_file().as_deref());
+        Ok(Login::new(
+            user,
+            password.map_err(|error| invalid(PASSWORD_FILE, error))?.ok_or(EnvError::NoPassword)?,
+        ))
+    }
+
+    fn path(&self, variable: &'static str) -> Result<Option<PathBuf>, EnvError> {
+        match self.get(variable) {
+            Some(path) if path.is_empty() => Err(invalid(variable, "it is empty; name a file, or unset it")),
+            path => Ok(path.map(|path| home::expand(path.into()))),
+        }
+    }
+
+    fn text(&self, variable: &str) -> Option<String> {
+        self.get(variable)?.to_str().filter(|text| !text.is_empty()).map(str::to_owned)
+    }
+
+    fn get(&self, variable: &str) -> Option<&OsString> {
+        self.0.get(std::ffi::OsStr::new(variable))
+    }
+}
+
+/// Combines the files for TLS. Without a file of its own, the key is in the certificate's file.
+pub fn tls_files(ca_cert: Option<PathBuf>, cert: Option<PathBuf>, cert_key: Option<PathBuf>) -> TlsFiles {
+    TlsFiles { authorities: ca_cert, identity: cert.map(|cert| (cert.clone(), cert_key.unwrap_or(cert))) }
+}
+
+/// Parses `item`, a part of the variable's `value`. The item may be a fragment of a password, which only the
+/// whole value reveals.
+fn parse<T: FromStr<Err: Display>>(variable: &'static str, item: &str, value: &str) -> Result<T, EnvError> {
+    item.parse().map_err(|error: T::Err| {
+        invalid(variable, printable::without_passwords_of(&error.to_string(), value))
+    })
+}
+
+fn invalid(variable: &'static str, reason: impl Display) -> EnvError {
+    EnvError::Invalid { variable, reason: reason.to_string() }
+}
