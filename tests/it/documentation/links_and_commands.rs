@@ -240,7 +240,7 @@ fn commands_with_a_mistake_are_found() {
 fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let examples = read("examples/hello.rs") + &read("examples/recipes.rs");
+    let examples = read("examples/hello.rs") + &read("examples/recipes.rs") + &read("examples/watch.rs");
     for document in ["docs/client.md", "src/client/README.md"] {
         let text = read(document);
         let blocks: Vec<_> = text.split("```rust\n").skip(1).collect();
