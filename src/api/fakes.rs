@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::json::{Connection, FinalizedForm, KnownPeer};
+use aspen_model::status::{AgentReply, MemberView, Status};
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus,
-    ClusterVersion, KeyValue, KvError, Member, MembershipChange, MembershipChanged, NodeId, NodeInfo,
-    NodeState, NodeView, OutstandingTicket, Peer, PublicKey, PutResponse, RangeRequest, RangeResponse,
-    ReadReply, Reply, Request, Revision, Role, SecretHash, TicketId, WriteReply, reply,
+    AgentError, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, ClusterVersion, KeyValue,
+    KvError, Member, MembershipChange, MembershipChanged, NodeId, NodeInfo, NodeState, OutstandingTicket,
+    Peer, PublicKey, PutResponse, RangeRequest, RangeResponse, ReadReply, Reply, Request, Revision, Role,
+    SecretHash, TicketId, WriteReply, reply,
 };
 use aspen_raft::backend::{BackupStream, ClusterController, KeyValueStore, NodeAgents};
 use async_trait::async_trait;
@@ -230,8 +231,8 @@ impl ClusterController for FakeCluster {
         }
     }
 
-    fn status(&self) -> ClusterStatus {
-        self.0.lock().unwrap().clone()
+    fn status(&self) -> Status {
+        self.0.lock().unwrap().clone().into()
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
@@ -292,12 +293,11 @@ pub(crate) struct FakeAgents(pub(crate) Mutex<Option<Result<AgentReply, AgentErr
 
 #[async_trait]
 impl NodeAgents for FakeAgents {
-    async fn overview(&self) -> Vec<NodeView> {
-        let (unreachable_since_ms, reason) = (Some(7), Some("it is gone".to_owned()));
-        vec![NodeView { node_id: NodeId(2), reachable: false, unreachable_since_ms, reason, report: None }]
+    async fn overview(&self) -> Vec<MemberView> {
+        vec![MemberView::without_report(NodeId(2), Some(7), "it is gone".to_owned())]
     }
 
-    async fn diagnose(&self, _: Duration) -> Result<aspen_model::Diagnosis, AgentError> {
+    async fn diagnose(&self, _: Duration) -> Result<aspen_model::status::Diagnosis, AgentError> {
         Err(AgentError::UnsupportedByBackend { backend: "fake".to_owned() })
     }
 

@@ -6,9 +6,10 @@ mod wire;
 
 use aspen_model::request::Op;
 use aspen_model::restore_step::Step;
+use aspen_model::status::AgentReply;
 use aspen_model::{
-    AgentError, AgentReply, CompactionRequest, KvError, LeaderHint, NodeId, NodeState, Reply, RestoreId,
-    Revision, SnapshotMade,
+    AgentError, CompactionRequest, KvError, LeaderHint, NodeId, NodeState, Reply, RestoreId, Revision,
+    SnapshotMade,
 };
 use axum::Router;
 use axum::body::Body;

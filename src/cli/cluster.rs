@@ -6,8 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
 use aspen_model::duration::human_ms;
 use aspen_model::{
-    CLAUSE_SEPARATOR, ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState,
-    RangeRequest, Role,
+    ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest, Role,
 };
 
 use super::args::{MemberCommand, MemberRef};
@@ -24,26 +23,24 @@ pub(super) async fn status(
     terminal: &mut Terminal<'_>,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
-    let details = client.overview_with_backups().await?;
-    let overview = &details.reply;
+    let overview = &client.inspect_cluster().await?;
     let status = &overview.status;
     if terminal.is_json() {
-        terminal.json(&details)?;
+        terminal.json(overview)?;
     } else {
-        let detail = reach.complete_report(&status.detail);
         let lost = LostMembers::of(overview);
         // If there is no leader and some members are unreachable, the warning about those members already
-        // explains why there is no leader. In that case, print only the status text's first clause at the
+        // explains why there is no leader. In that case, print only the summary of the node's state at the
         // top, and move the rest below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
-        let (headline, remarks) =
-            detail.split_once(CLAUSE_SEPARATOR).filter(|_| is_explained).unwrap_or((&detail, ""));
-        print_state(terminal, status, headline)?;
+        let mut explanation = status.explain();
+        let remarks = if is_explained { std::mem::take(&mut explanation.remarks) } else { Vec::new() };
+        print_state(terminal, status, &reach.complete_report(&explanation.to_string()))?;
         if let Some(lost) = lost {
             lost.print(terminal, reach)?;
         }
         print_summary(terminal, status)?;
-        nodes::print_backups(terminal, details.backups)?;
+        nodes::print_backups(terminal, overview.backups)?;
         if overview.nodes.is_empty() {
             // A node of an older release does not return a report for each member, so print its plain member
             // list instead.
@@ -53,6 +50,7 @@ pub(super) async fn status(
             nodes::print_table(terminal, overview)?;
         }
         if !remarks.is_empty() {
+            let remarks = reach.complete_report(&remarks.join("; "));
             terminal.line(&format!("node {}: {remarks}", status.node_id))?;
         }
     }

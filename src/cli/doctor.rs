@@ -3,7 +3,8 @@
 
 use aspen_client::KvClient;
 use aspen_client::printable;
-use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Role, Severity, WithBackups};
+use aspen_model::status::{Diagnosis, Finding};
+use aspen_model::{Loss, MemberCheck, Role, Severity};
 
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
@@ -16,29 +17,24 @@ pub(super) async fn run(
     terminal: &mut Terminal<'_>,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
-    let diagnosis = client.diagnose_with_backups().await?;
+    let diagnosis = client.doctor().await?;
     if terminal.is_json() {
         terminal.json(&diagnosis)?;
     } else {
         print(terminal, &diagnosis, reach)?;
     }
-    Ok(match diagnosis.reply {
+    Ok(match diagnosis {
         Diagnosis { is_available: false, .. } => Exit::Unavailable,
         Diagnosis { is_fault_tolerant: false, .. } => Exit::NotFound,
         _ => Exit::Done,
     })
 }
 
-fn print(
-    terminal: &mut Terminal<'_>,
-    details: &WithBackups<Diagnosis>,
-    reach: &Reach,
-) -> Result<(), CliError> {
-    let diagnosis = &details.reply;
+fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> Result<(), CliError> {
     let Diagnosis { summary, findings, losses, members, .. } = diagnosis;
     let style = if diagnosis.is_fault_tolerant { GOOD } else { BAD };
     terminal.highlighted("", (style, &printable::message(summary)), "")?;
-    print_backups(terminal, details.backups)?;
+    print_backups(terminal, diagnosis.backups)?;
     for Finding { severity, message, action, .. } in findings {
         let severity = match severity {
             Severity::Critical => "critical",

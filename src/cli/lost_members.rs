@@ -1,7 +1,8 @@
 //! What `aspen status` says about members that do not answer: which they are, what that means, and what to
 //! do.
 
-use aspen_model::{ClusterOverview, ClusterStatus, Finding, Member, NodeState, Role};
+use aspen_model::status::{Finding, MemberReport, Overview};
+use aspen_model::{ClusterStatus, Member, NodeState, Role};
 
 use super::colour::BAD;
 use super::error::CliError;
@@ -18,12 +19,12 @@ impl<'a> LostMembers<'a> {
     /// Collects the members that the queried node cannot reach. Returns `None` if there are none. Also
     /// returns `None` if the queried node itself takes no part in the cluster, for example because it was
     /// removed or is stopping. It then cannot tell whether the others are reachable.
-    pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
+    pub(super) fn of(Overview { status, nodes, .. }: &'a Overview) -> Option<Self> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
-        let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
+        let report = view(status.node_id).and_then(|own| own.report.as_ref());
         // Check whether the queried node takes part in its cluster. Its `findings` are the problems that it
         // reports about itself.
-        let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
+        let mut findings = report.into_iter().flat_map(MemberReport::findings);
         let takes_part = !findings.any(|finding| Finding::KEPT_OUT_CODES.contains(&finding.code.as_str()))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
         let is_lost = |member: &&Member| view(member.node_id).is_some_and(|view| !view.reachable);

@@ -6,9 +6,10 @@ use std::time::Duration;
 use aspen_client::KvClient;
 use aspen_client::printable;
 use aspen_model::duration::{human, human_ms};
+use aspen_model::status::{MemberReport, MemberView, Overview};
 use aspen_model::{
-    BackupStatus, ClusterOverview, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId,
-    NodeReport, NodeState, NodeView, PathType, PeerPath, Role, Severity,
+    BackupStatus, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId, NodeReport, NodeState,
+    PathType, PeerPath, Role, Severity,
 };
 use bytesize::ByteSize;
 use indicatif::HumanDuration;
@@ -24,7 +25,7 @@ pub(super) const NONE: &str = "-";
 /// Prints a table with one row per member, followed by the warnings that the members report. A row shows the
 /// status that the member reports about itself. For an unreachable member, it shows when the member became
 /// unreachable.
-pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
+pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &Overview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
     let paths = paths.unwrap_or_default();
@@ -53,9 +54,9 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
             terminal.line(&format!("node {}: {reason}", view.node_id))?;
         }
     }
-    let vitals = overview.nodes.iter().filter_map(|view| view.report.as_ref()?.vitals.as_ref());
-    let warnings: BTreeSet<_> = vitals
-        .flat_map(|vitals| &vitals.findings)
+    let reports = overview.nodes.iter().filter_map(|view| view.report.as_ref());
+    let warnings: BTreeSet<_> = reports
+        .flat_map(MemberReport::findings)
         .filter(|finding| {
             finding.severity != Severity::Note && !overview.status.detail.contains(&finding.message)
         })
@@ -67,7 +68,12 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     Ok(())
 }
 
-fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
+fn reachable_row(
+    status: &ClusterStatus,
+    node_id: NodeId,
+    report: &MemberReport,
+    path: String,
+) -> Vec<String> {
     // For the queried node, take the state from `status` instead of `report`. `status` is newer, because the
     // node made its own report first and then waited for the other members' reports.
     let state = if node_id == status.node_id { status.state } else { report.state };
@@ -84,11 +90,11 @@ fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, p
     ]
 }
 
-fn shown_version<'r>(status: &ClusterStatus, report: &'r NodeReport) -> &'r str {
+fn shown_version<'r>(status: &ClusterStatus, report: &'r MemberReport) -> &'r str {
     if status.cluster_version.is_some() { report.release() } else { &report.version }
 }
 
-fn unreachable_row(view: &NodeView, role: String, path: String) -> Vec<String> {
+fn unreachable_row(view: &MemberView, role: String, path: String) -> Vec<String> {
     let state = match view.unreachable_since_ms {
         Some(since_ms) => format!("unreachable since {}", time_of(since_ms)),
         None => "unresponsive".to_owned(),
@@ -119,14 +125,14 @@ pub(super) async fn node(
     match command {
         NodeCommand::Show { id } => {
             let id = names::id(client, id).await?;
-            let mut report = client.node_report(id).await?;
+            let mut report = client.inspect_node(id).await?;
             if terminal.is_json() {
                 terminal.json(&report)?;
             } else {
                 if report.release() != report.version
                     && let Ok(status) = client.status().await
                 {
-                    report.version = shown_version(&status, &report).to_owned();
+                    report.base.version = shown_version(&status, &report).to_owned();
                 }
                 print_report(terminal, id, &report)?;
             }
@@ -180,8 +186,8 @@ fn elected(election: &Election) -> String {
     }
 }
 
-fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) -> Result<(), CliError> {
-    let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = report;
+fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &MemberReport) -> Result<(), CliError> {
+    let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = &report.base;
     let role = role_in(report.state, *role);
     let uptime = human(Duration::from_secs(*uptime_s));
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());

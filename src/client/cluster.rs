@@ -12,7 +12,7 @@ use aspen_model::json::{
 };
 use aspen_model::{
     ClusterOverview, ClusterStatus, Diagnosis, MembershipChange, MembershipChanged, NodeId,
-    OutstandingTicket, TicketId, WithBackups,
+    OutstandingTicket, TicketId, WithBackups, status,
 };
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -66,6 +66,22 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn diagnose_with_backups(&self) -> Result<WithBackups<Diagnosis>, ClientError> {
+        self.get_node_view("/doctor", None).await
+    }
+
+    /// Returns all that `aspen status` shows: [`Self::overview`] with the fields of later releases.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn inspect_cluster(&self) -> Result<status::Overview, ClientError> {
+        self.get_node_view("/cluster", None).await
+    }
+
+    /// Returns all that `aspen doctor` shows: [`Self::diagnose`] with the fields of later releases.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn doctor(&self) -> Result<status::Diagnosis, ClientError> {
         self.get_node_view("/doctor", None).await
     }
 

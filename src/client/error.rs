@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use super::Address;
 use crate::codes::NO_QUORUM;
-use crate::unix_socket::{denial, is_denial};
-use crate::unreached::Unreached;
+use crate::unreached::{Unreached, denial};
 
 /// Codes whose error message already says that the outcome is unknown.
 const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
@@ -213,7 +212,7 @@ impl ClientError {
             Self::OtherCluster { .. } if self.is_after_recovery() => RECOVERED_ACTION,
             Self::OtherCluster { is_remembered: true, .. } => CHANGED_CLUSTER_ACTION,
             Self::OtherCluster { .. } => OTHER_CLUSTER_ACTION,
-            Self::Unreachable { reason, .. } if is_denial(reason) => {
+            Self::Unreachable { reason, .. } if denial(reason).is_some() => {
                 "add this user to the socket's group and log in again, or use sudo. The node's setting `unix_socket_group` gives the socket a group"
             }
             Self::Unreachable { tried, reason, .. }

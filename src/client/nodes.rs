@@ -4,6 +4,7 @@
 //! All of these operations are safe to retry: the node repeats the work, or finds it done.
 
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
+use aspen_model::status::MemberReport;
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, SnapshotMade};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,14 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn node_report(&self, node_id: NodeId) -> Result<NodeReport, ClientError> {
+        self.get_json(format!("/nodes/{node_id}")).await
+    }
+
+    /// Returns all that `aspen node show` shows: [`Self::node_report`] with the fields of later releases.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn inspect_node(&self, node_id: NodeId) -> Result<MemberReport, ClientError> {
         self.get_json(format!("/nodes/{node_id}")).await
     }
 

@@ -13,7 +13,7 @@ use super::address::hinted;
 use super::{Address, ClientError};
 use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, is_retryable};
 use crate::error::ClusterMismatch;
-use crate::unix_socket::is_denial;
+use crate::unreached::denial;
 
 /// Error codes that a node would keep returning, so the request is worth retrying only at another node.
 const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
@@ -92,7 +92,7 @@ impl Again {
         match &self.error {
             Some(error) if LASTING.contains(&error.code()) || !error.is_unavailable() => RetryOutlook::None,
             Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => RetryOutlook::Little,
-            None if is_denial(&self.reason) => RetryOutlook::None,
+            None if denial(&self.reason).is_some() => RetryOutlook::None,
             // No node received the request.
             None if !self.unsure => RetryOutlook::Little,
             _ => RetryOutlook::Fair,

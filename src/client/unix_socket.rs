@@ -7,9 +7,7 @@ use std::time::Duration;
 use tokio::fs;
 use tokio::net::UnixStream;
 
-/// The start of the error message when permission to use the socket is denied. Callers detect that case by
-/// searching for this text, because the public error type has no field for it.
-const DENIED: &str = "this user may not use the socket";
+use crate::unreached::DENIED;
 
 /// Pause before the single retry after a "permission denied" error. The error may be temporary, because a
 /// starting node sets the socket's group and mode just after creating it.
@@ -31,18 +29,6 @@ pub(super) async fn connect(path: &str) -> io::Result<UnixStream> {
         }
         opened => opened,
     }
-}
-
-/// Whether `reason`, the message of a failed connection, says that permission to use the socket was denied. A
-/// retry would not help then.
-pub(super) fn is_denial(reason: &str) -> bool {
-    denial(reason).is_some()
-}
-
-/// Returns the "socket permission denied" part of the error message `reason`, without the HTTP library's text
-/// before it. Returns `None` if `reason` describes another error.
-pub(super) fn denial(reason: &str) -> Option<&str> {
-    reason.find(DENIED).map(|start| &reason[start..])
 }
 
 async fn who_may(path: &str) -> String {

@@ -1,5 +1,5 @@
 //! Classifies why an attempt got no answer. No other module may search the reason of such a failure for a
-//! library's phrases.
+//! phrase.
 //!
 //! The released type `ClientError::Unreachable` holds its reason as text, and cannot get another field. The
 //! phrases of the system and of libraries are therefore listed here, and the tests compare them with their
@@ -25,6 +25,15 @@ pub(crate) const CONNECT_TIMED_OUT: &str = "the connection attempt timed out";
 
 /// The reason of an attempt that had a connection, but no reply, at its timeout.
 pub(crate) const REQUEST_TIMED_OUT: &str = "the request timed out";
+
+/// Begins the reason of an attempt on a Unix socket that this user may not use.
+pub(crate) const DENIED: &str = "this user may not use the socket";
+
+/// Returns the part of `reason` that says who may use a Unix socket, without the HTTP library's text before
+/// it. Returns `None` if `reason` describes another failure.
+pub(crate) fn denial(reason: &str) -> Option<&str> {
+    reason.find(DENIED).map(|start| &reason[start..])
+}
 
 /// The first phrase that a reason contains decides its cause.
 const PHRASES: [(&str, Unreached); 8] = [

@@ -11,10 +11,8 @@ use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::json::{TopForm, TopReplyForm};
-use aspen_model::{
-    AgentError, AgentReply, AgentRequest, ClusterStatus, ClusterVersion, Diagnosis, NodeId, NodeReport,
-    NodeState, NodeView,
-};
+use aspen_model::status::{AgentReply, Diagnosis, MemberView};
+use aspen_model::{AgentError, AgentRequest, ClusterStatus, ClusterVersion, NodeId, NodeState};
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_service::doctor::{self, Fingerprints};
@@ -154,17 +152,15 @@ impl Agents {
         }
         let committed = views.iter().filter_map(|(view, _)| view.report.as_ref()?.committed_index).max();
         for report in views.iter_mut().filter_map(|(view, _)| view.report.as_mut()) {
-            NodeReport::count_lag_from(report, committed);
+            report.base.count_lag_from(committed);
         }
         views
     }
 
     /// Fetches the fingerprints of a member's secrets, if that member has sent a report.
-    async fn fingerprints(&self, view: &NodeView) -> Option<(NodeId, Fingerprints)> {
+    async fn fingerprints(&self, view: &MemberView) -> Option<(NodeId, Fingerprints)> {
         let report = view.report.as_ref()?;
-        let numbers =
-            report.version.split(|c: char| !c.is_ascii_digit()).map_while(|it| it.parse::<u32>().ok());
-        let fingerprints = if numbers.lt(FINGERPRINTS_SINCE) {
+        let fingerprints = if report.is_older_than(FINGERPRINTS_SINCE) {
             // The secret of such a member has only one line, whose fingerprint is in its report.
             let secret = report.vitals.as_ref()?.declaration.as_ref()?.secret_check?;
             Fingerprints { secrets: vec![secret], ..Fingerprints::default() }
@@ -184,17 +180,12 @@ impl Agents {
     }
 }
 
-/// Converts a member's answer to a report request into a `NodeView`. If the request got no answer, `lost` is
-/// called to learn why the member is unreachable and since when. `lost` returns `None` for this node, which
-/// is never unreachable.
-fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
+/// Converts a member's answer to a report request into a `MemberView`. If the request got no answer, `lost`
+/// is called to learn why the member is unreachable and since when. `lost` returns `None` for this node,
+/// which is never unreachable.
+fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> MemberView {
     let (unreachable_since_ms, reason) = match answer {
-        Ok(AgentReply::Report(report)) => {
-            let unreachable_since_ms = None;
-            let reason = None;
-            let report = Some(*report);
-            return NodeView { node_id, reachable: true, unreachable_since_ms, reason, report };
-        }
+        Ok(AgentReply::Report(report)) => return MemberView::with_report(node_id, *report),
         Err(AgentError::Unreachable { since_ms, reason, .. }) => (Some(since_ms), reason),
         Err(AgentError::NoAnswer { waited_ms, .. }) => match lost() {
             Some(Lost { since_ms, reason, .. }) => (Some(since_ms), reason),
@@ -204,13 +195,12 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
         Ok(_) => (None, "it sent the response to a different request".to_owned()),
         Err(error) => (None, error.to_string()),
     };
-    let reachable = unreachable_since_ms.is_none();
-    NodeView { node_id, reachable, unreachable_since_ms, reason: Some(reason), report: None }
+    MemberView::without_report(node_id, unreachable_since_ms, reason)
 }
 
 #[async_trait]
 impl NodeAgents for Agents {
-    async fn overview(&self) -> Vec<NodeView> {
+    async fn overview(&self) -> Vec<MemberView> {
         self.answers(&self.cluster.status(), Duration::ZERO).await.into_iter().map(|(view, _)| view).collect()
     }
 
@@ -226,7 +216,7 @@ impl NodeAgents for Agents {
         }
         // Fill in missing member names. The reports that were just fetched may have supplied names that
         // `status` lacks.
-        for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
+        for member in status.base.members.iter_mut().filter(|member| member.name.is_none()) {
             member.name = self.replica.name_of(member.node_id);
         }
         let calls: Vec<_> = answers.iter().map(|(view, _)| self.fingerprints(view)).collect();
@@ -248,7 +238,7 @@ impl NodeAgents for Agents {
                 chain.merge(actor.chain(chain.last(), timeout).await);
             }
         };
-        join_all(self.cluster.status().members.into_iter().map(|member| exchange(member.node_id))).await;
+        join_all(self.cluster.status().base.members.into_iter().map(|member| exchange(member.node_id))).await;
     }
 
     async fn measure_load(&self, request: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
@@ -263,7 +253,7 @@ impl NodeAgents for Agents {
                 None => (node_id, None),
             }
         };
-        join_all(self.cluster.status().members.into_iter().map(|member| measure(member.node_id))).await
+        join_all(self.cluster.status().base.members.into_iter().map(|member| measure(member.node_id))).await
     }
 
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {

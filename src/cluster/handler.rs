@@ -8,7 +8,8 @@
 use std::time::Duration;
 
 use aspen_model::json::{TopForm, TopReplyForm};
-use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
+use aspen_model::status::AgentReply;
+use aspen_model::{AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
 use aspen_service::doctor::Fingerprints;
@@ -75,7 +76,7 @@ impl ControlHandler for Agent {
     }
 
     async fn hash(&self, call: HashCall) -> Option<Hashed> {
-        self.hashes.serve(&self.reader, self.cluster.status(), call).await
+        self.hashes.serve(&self.reader, self.cluster.status().base, call).await
     }
 
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {

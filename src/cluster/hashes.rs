@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use aspen_model::{ClusterStatus, Finding, Member};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterStatus, Member};
 use aspen_store::state::StateReader;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,8 @@
 //! must still get an answer. So decoding yields a `Result`, and the actor answers an `Err` with an error.
 
 use aspen_model::json::{TopForm, TopReplyForm};
-use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
+use aspen_model::status::AgentReply;
+use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_service::doctor::Fingerprints;
 use aspen_service::replica::chain_progress::ChainReport;

@@ -1,6 +1,7 @@
 //! Builds a node's report on itself from values in memory. Nothing here waits for a disk or another node.
 
 use aspen_model::clock::now_ms;
+use aspen_model::status::{MemberReport, Vitals};
 use aspen_model::{NodeReport, NodeVitals, PathType, Peer, PeerPath};
 use aspen_raft::backend::ClusterController;
 use aspen_service::doctor;
@@ -8,28 +9,30 @@ use aspen_service::doctor;
 use super::agent::Agent;
 use aspen_transport::{Dialer, PeerConnection};
 
-pub(crate) fn of(agent: &Agent) -> NodeReport {
+pub(crate) fn of(agent: &Agent) -> MemberReport {
     let status = agent.cluster.status();
-    let mut report = NodeReport {
+    let mut vitals = Vitals::from(NodeVitals {
+        leader_priority: agent.host.leader_priority(),
+        is_stopping: agent.host.is_stopping(),
+        restart: agent.host.restart_turn(),
+        serve_relay: agent.serve_relay.clone(),
+        clock_ms: now_ms(),
+        fsync_us: agent.disk.syncs().log_average_us(),
+        lag_ms: agent.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
+        declaration: Some(agent.service.replica.declarations.own()),
+        findings: Vec::new(),
+    });
+    vitals.findings = [agent.service.replica.findings.all(), agent.hashes.findings(&status.members)].concat();
+    let mut report = MemberReport::from(NodeReport {
         uptime_s: agent.started.elapsed().as_secs(),
         state_bytes: Some(agent.reader.last_file_bytes()),
         log_filter: agent.host.log_filter(),
         peers: paths(&agent.dialer),
         client_urls: (agent.client_urls)(),
-        vitals: Some(NodeVitals {
-            leader_priority: agent.host.leader_priority(),
-            is_stopping: agent.host.is_stopping(),
-            restart: agent.host.restart_turn(),
-            serve_relay: agent.serve_relay.clone(),
-            clock_ms: now_ms(),
-            fsync_us: agent.disk.syncs().log_average_us(),
-            lag_ms: agent.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
-            declaration: Some(agent.service.replica.declarations.own()),
-            findings: [agent.service.replica.findings.all(), agent.hashes.findings(&status.members)].concat(),
-        }),
-        ..doctor::report_of(status)
-    };
-    report.count_lag_from(report.committed_index);
+        ..doctor::report_of(status.base)
+    });
+    report.base.count_lag_from(report.base.committed_index);
+    report.vitals = Some(vitals);
     report
 }
 

@@ -1,13 +1,14 @@
 //! Test fixtures: the status reports of a healthy cluster, which tests modify to simulate faults.
 
+use aspen_model::status::{Finding, MemberView};
 use aspen_model::{
-    DiskState, DiskStatus, LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView, NodeVitals,
-    PathType, PeerPath, Revision, Role,
+    DiskState, DiskStatus, LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeVitals, PathType,
+    PeerPath, Revision, Role,
 };
 
 /// Returns the reports of a healthy cluster with node IDs 1 to `count`. Node 1 is the leader, and all nodes
 /// are connected directly, without a relay.
-pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
+pub(crate) fn healthy(count: u64) -> Vec<MemberView> {
     let path = |to| PeerPath {
         node_id: NodeId(to),
         path_type: Some(PathType::Direct),
@@ -46,20 +47,17 @@ pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
             findings: Vec::new(),
         }),
     };
-    let view = |id| NodeView {
-        node_id: NodeId(id),
-        reachable: true,
-        unreachable_since_ms: None,
-        reason: None,
-        report: Some(report(id)),
-    };
-    (1..=count).map(view).collect()
+    (1..=count).map(|id| MemberView::with_report(NodeId(id), report(id).into())).collect()
 }
 
-pub(crate) fn report(view: &mut NodeView) -> &mut NodeReport {
-    view.report.as_mut().unwrap()
+pub(crate) fn report(view: &mut MemberView) -> &mut NodeReport {
+    &mut view.report.as_mut().unwrap().base
 }
 
-pub(crate) fn vitals(view: &mut NodeView) -> &mut NodeVitals {
-    report(view).vitals.as_mut().unwrap()
+pub(crate) fn vitals(view: &mut MemberView) -> &mut NodeVitals {
+    &mut view.report.as_mut().unwrap().vitals.as_mut().unwrap().base
+}
+
+pub(crate) fn findings(view: &mut MemberView) -> &mut Vec<Finding> {
+    &mut view.report.as_mut().unwrap().vitals.as_mut().unwrap().findings
 }

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::json::{TopForm, TopReplyForm};
-use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
+use aspen_model::status::AgentReply;
+use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
 use aspen_service::doctor::Fingerprints;
 use aspen_service::replica::chain_progress::ChainReport;

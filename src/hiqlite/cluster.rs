@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::json::FinalizedForm;
+use aspen_model::status::Status;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, KvError, MembershipChange, MembershipChanged, NodeId, NodeState,
     OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
@@ -274,7 +275,7 @@ impl ClusterController for HiqliteCluster {
         led.ok_or(KvError::OutcomeUnknown { waited_ms: limits::MEMBERSHIP_TIMEOUT_MS })?;
         let client = self.link.client(deadline).await?;
         self.link.make_tables(&client, deadline).await?;
-        Ok(self.status())
+        Ok(self.status().base)
     }
 
     async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError> {
@@ -332,7 +333,7 @@ impl ClusterController for HiqliteCluster {
         .await
     }
 
-    fn status(&self) -> ClusterStatus {
+    fn status(&self) -> Status {
         let view = self.link.view();
         let (state, detail) = state(&self.link, &view);
         let node_id = self.link.node_id;
@@ -366,7 +367,7 @@ impl ClusterController for HiqliteCluster {
             status.leader = view.leader();
             status.members = view.members();
         }
-        status
+        status.into()
     }
 
     /// Returns `None`, because Hiqlite clusters have no ID.

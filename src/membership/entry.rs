@@ -48,9 +48,6 @@ pub use self::repair::has_new_key;
 use self::running::Running;
 use crate::bootstrap::by_name::Affiliation;
 
-/// The text that separates a status message from the state's name, which is appended to it.
-pub const STATE_LABEL: &str = " (state: ";
-
 /// A machine's progress towards being a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
@@ -89,7 +86,7 @@ impl State {
     pub fn label(self, sentence: &str) -> String {
         match self {
             Self::Member => sentence.to_owned(),
-            state => format!("{sentence}{STATE_LABEL}{})", state.name()),
+            state => format!("{sentence} (state: {})", state.name()),
         }
     }
 }

@@ -1,9 +1,8 @@
 //! The requests to a node's agent, and the agent's answers. The agent is the component of each node that
 //! reports its status and runs operations on it, such as making a snapshot.
 //!
-//! Both are sent between nodes as JSON. An answer may get new fields, each with a default, which older nodes
-//! ignore. A request must never get a new field, because an older node would do something other than what was
-//! asked. Add a new kind of request instead.
+//! Both are sent between nodes as JSON. These types are released, and cannot grow: a report's new fields go
+//! into `status/report.rs`.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +39,7 @@ pub enum AgentRequest {
 }
 
 /// A node's answer to an `AgentRequest`. Each variant answers the request variant of the same name.
+/// [`status::AgentReply`](crate::status::AgentReply) has the reports of later releases.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentReply {

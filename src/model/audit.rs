@@ -20,12 +20,6 @@ impl AuditRecord {
     #[doc(hidden)]
     pub const RECOVER: &str = "recover";
 
-    /// How the `detail` of a recovery by releases up to 0.1.3 ends. They gave the cluster an ID unrelated to
-    /// its old one. Their records are stored, so this text must stay stable, and no newer recovery's `detail`
-    /// may end in it.
-    #[doc(hidden)]
-    pub const UNRELATED_ID_ENDING: &str = "alone";
-
     /// Creates the audit record for an operation that begins now. Its outcome stays empty until `done` or
     /// `failed` sets it.
     pub fn begin(NodeId(node_id): NodeId, user: &str, action: &str, detail: &str) -> Self {

@@ -9,11 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PendingUpgrade, PublicKey, Revision};
 
-/// Separates the clauses of [`ClusterStatus::detail`]. `aspen status` takes the first clause as its headline,
-/// also from released nodes, so this text must stay stable.
-#[doc(hidden)]
-pub const CLAUSE_SEPARATOR: &str = "; ";
-
 /// The node ID, public key and addresses that are needed to contact a node. A node's ticket is a string that
 /// encodes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -205,7 +200,7 @@ pub struct LeaderView {
     pub members: Vec<MemberProgress>,
 }
 
-/// The cluster as one node sees it.
+/// The cluster as one node sees it. [`Status`](crate::status::Status) adds the fields of later releases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// The answering node.

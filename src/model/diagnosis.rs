@@ -1,6 +1,6 @@
 //! The reply to `GET /doctor`: which failures a cluster survives, and what problems it has.
 //!
-//! These types may get more fields, each with a default.
+//! These types are released, and cannot grow. New fields go into `status/diagnosis.rs`.
 
 use serde::{Deserialize, Serialize};
 

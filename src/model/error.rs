@@ -9,12 +9,8 @@ use std::net::SocketAddr;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
+use super::release::{HIQLITE_UNAVAILABLE, is_from_hiqlite};
 use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
-
-/// The Hiqlite backend starts the `reason` of its [`KvError::NoQuorum`] errors with this prefix.
-/// `KvError::action` checks for the prefix, because a Hiqlite cluster needs different advice. The released
-/// error has no field for the backend, so this text must stay stable.
-const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 
 /// Where the leader is, as far as the answering node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -463,7 +459,7 @@ impl KvError {
             Self::Compacted { .. } => "use a newer revision",
             Self::FutureRevision { .. } => "use a revision that exists",
             Self::NotLeader { .. } => "send the request to the leader, or try again",
-            Self::NoQuorum { reason, .. } if reason.starts_with(HIQLITE_UNAVAILABLE) => {
+            Self::NoQuorum { reason, .. } if is_from_hiqlite(reason) => {
                 "check that a majority of Hiqlite's voters is running and reachable, and that all nodes agree on hiqlite.tls and the secrets"
             }
             Self::NoQuorum { .. } => {

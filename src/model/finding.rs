@@ -14,7 +14,7 @@ pub enum Severity {
     Note,
 }
 
-/// A problem and its remedy.
+/// A problem and its remedy. [`status::Finding`](crate::status::Finding) adds the fields of later releases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// How urgent it is.
@@ -28,12 +28,6 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The codes of the findings that keep a node out of its cluster. Its status begins with the first that
-    /// applies. Released nodes send these codes, so they must stay stable.
-    #[doc(hidden)]
-    pub const KEPT_OUT_CODES: [&str; 5] =
-        ["cluster_replaced", "node_diverged", "too_many_rolled_back", "waits_to_join", "node_rolled_back"];
-
     /// A finding with these parts.
     pub fn new(
         severity: Severity,

@@ -36,6 +36,7 @@ mod revision;
 #[doc(hidden)]
 pub mod shell;
 mod size;
+pub mod status;
 mod upgrade;
 mod version;
 mod written;
@@ -55,8 +56,8 @@ pub use agent::{
 pub use auth::ROOT;
 pub use backup_status::{BackupStatus, WithBackups};
 pub use cluster::{
-    BackendAddresses, CLAUSE_SEPARATOR, ClusterStatus, DiskState, DiskStatus, LeaderView, Member,
-    MemberProgress, MembershipChange, MembershipChanged, NodeState, Peer, Role,
+    BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,
+    MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
 pub use declaration::{Declaration, Listed, UsersReport};

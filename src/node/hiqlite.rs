@@ -17,9 +17,8 @@ use aspen_hiqlite::{
     PING_TIMEOUT_MS, QUORUM_LOST_AFTER_MS, REFRESH_TIMEOUT_MS, Stage, View,
 };
 use aspen_model::json::KnownPeer;
-use aspen_model::{
-    AgentError, AgentReply, AgentRequest, NodeId, NodeInfo, NodeView, Peer, SecretHash, limits,
-};
+use aspen_model::status::{AgentReply, MemberView};
+use aspen_model::{AgentError, AgentRequest, NodeId, NodeInfo, Peer, SecretHash, limits};
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_store::files::disk::METADATA_FILE;
 use aspen_store::state::store::STATE_FILE;
@@ -511,7 +510,7 @@ fn banner(
         login: None,
         data_dir: data_dir.to_owned(),
         in_memory: false,
-        status: cluster.status(),
+        status: cluster.status().base,
         makes_no_cluster: node_id != NodeId(1) || *mode == HiqliteMode::Remote,
         hiqlite: Some(backend),
     }
@@ -523,11 +522,11 @@ struct NoAgents;
 
 #[async_trait]
 impl NodeAgents for NoAgents {
-    async fn overview(&self) -> Vec<NodeView> {
+    async fn overview(&self) -> Vec<MemberView> {
         Vec::new()
     }
 
-    async fn diagnose(&self, _: Duration) -> Result<aspen_model::Diagnosis, AgentError> {
+    async fn diagnose(&self, _: Duration) -> Result<aspen_model::status::Diagnosis, AgentError> {
         Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() })
     }
 

@@ -91,7 +91,7 @@ impl Readiness {
         };
         let status = api.cluster.status();
         if status.state != NodeState::Serving || api.cluster.awaits_vote() {
-            return Err(status.detail);
+            return Err(status.base.detail);
         }
         if api.access.awaits_users() || api.access.awaits_auth() {
             return Err("its declared users, roles or auth_enabled are not in force yet".to_owned());

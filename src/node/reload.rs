@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex};
 
 use aspen_access::{AccessList, Configured};
 use aspen_api::Tls;
-use aspen_model::{Finding, NodeState};
+use aspen_model::NodeState;
+use aspen_model::status::Finding;
 use aspen_raft::backend::ClusterController;
 use aspen_service::Services;
 use aspen_service::members::RaftCluster;

@@ -6,10 +6,11 @@ use std::io;
 use std::time::Duration;
 
 use aspen_model::json::{FinalizedForm, TopForm, TopReplyForm};
+use aspen_model::status::{AgentReply, Diagnosis, MemberView, Status};
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, Diagnosis,
-    KvError, MembershipChange, MembershipChanged, NodeId, NodeView, OutstandingTicket, Peer, RangeRequest,
-    ReadReply, Request, SecretHash, TicketId, WriteReply,
+    AgentError, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, KvError,
+    MembershipChange, MembershipChanged, NodeId, OutstandingTicket, Peer, RangeRequest, ReadReply, Request,
+    SecretHash, TicketId, WriteReply,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -52,7 +53,7 @@ pub trait ClusterController: Send + Sync + 'static {
 
     /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other
     /// node.
-    fn status(&self) -> ClusterStatus;
+    fn status(&self) -> Status;
 
     /// Whether this node is still waiting for its promotion to voter to be committed. Also true while it does
     /// not know yet whether it will become a voter.
@@ -77,7 +78,7 @@ pub trait ClusterController: Send + Sync + 'static {
 pub trait NodeAgents: Send + Sync + 'static {
     /// Asks every member for a fresh status report. Returns within a second, even if some members do not
     /// answer.
-    async fn overview(&self) -> Vec<NodeView>;
+    async fn overview(&self) -> Vec<MemberView>;
 
     /// Runs the checks of `aspen doctor`, which determine the failures that the cluster would survive. It
     /// uses member status reports that are younger than `max_age`. It returns within a second, and needs no

@@ -11,6 +11,7 @@ use aspen_model::json::{
     ReplaceMemberForm, RestoreForm, RevokedForm, TicketsForm, TopForm, TopReplyForm, TransferLeaderForm,
     WriteForm, WriteReplyForm,
 };
+use aspen_model::status::{MemberReport, Overview};
 use aspen_model::{
     ClusterOverview, ClusterStatus, KvError, MembershipChanged, NodeReport, PutRequest, RangeRequest,
     RangeResponse, Reply, Request, Revision, WithBackups,
@@ -67,8 +68,8 @@ pub fn http_body(input: &[u8]) -> bool {
         b'E' => form::<ErrorForm>(json).is_some(),
         b'H' => form::<HealthForm>(json).is_some(),
         b'C' => form::<ClusterStatus>(json).is_some(),
-        b'O' => form::<WithBackups<ClusterOverview>>(json).is_some(),
-        b'N' => form::<NodeReport>(json).is_some(),
+        b'O' => form::<WithBackups<ClusterOverview>>(json).is_some() & form::<Overview>(json).is_some(),
+        b'N' => form::<NodeReport>(json).is_some() & form::<MemberReport>(json).is_some(),
         b'M' => form::<MembershipChanged>(json).is_some(),
         b'D' => form::<LeaderForm>(json).is_some(),
         b'P' => form::<PeersForm>(json).is_some(),

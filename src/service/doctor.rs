@@ -14,9 +14,8 @@ mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::{
-    ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView, Severity,
-};
+use aspen_model::status::{Diagnosis, MemberView};
+use aspen_model::{ClusterStatus, Loss, Member, MemberCheck, NodeId, NodeReport, Severity};
 use aspen_raft::clock_offset::ClockOffset;
 
 pub use self::access::Fingerprints;
@@ -31,7 +30,7 @@ pub fn diagnose(
     own: NodeId,
     members: &[Member],
     joint_voters: &[BTreeSet<NodeId>],
-    answers: &[(NodeView, Option<ClockOffset>)],
+    answers: &[(MemberView, Option<ClockOffset>)],
     occupants: &BTreeMap<NodeId, Occupant>,
     fingerprints: &BTreeMap<NodeId, Fingerprints>,
 ) -> Diagnosis {
@@ -39,16 +38,13 @@ pub fn diagnose(
     let named = topology.named(own);
     let own_report =
         answers.iter().find(|(view, _)| view.node_id == own).and_then(|(view, _)| view.report.as_ref());
+    let mut diagnosis = Diagnosis::default();
+    diagnosis.node_id = own;
     if let Some(findings) = own_report.and_then(|report| findings::of_outsider(&named, report)) {
-        return Diagnosis {
-            node_id: own,
-            is_available: false,
-            is_fault_tolerant: false,
-            summary: format!("node {named} takes no part in the cluster, so it cannot check the members"),
-            losses: Vec::new(),
-            findings,
-            members: Vec::new(),
-        };
+        diagnosis.summary =
+            format!("node {named} takes no part in the cluster, so it cannot check the members");
+        diagnosis.findings = findings;
+        return diagnosis;
     }
     let findings = findings::all(&named, own_report, &topology, fingerprints);
     let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
@@ -63,19 +59,18 @@ pub fn diagnose(
             is_survived: topology.has_quorum(outage),
         })
         .collect();
-    Diagnosis {
-        node_id: own,
-        is_available,
-        is_fault_tolerant: is_available && critical.is_none() && losses.iter().all(|loss| loss.is_survived),
-        summary: match critical {
-            _ if !is_available => format!("the cluster is unavailable from node {named}"),
-            Some(finding) => format!("the cluster serves, but has the critical finding `{}`", finding.code),
-            None => summary(&topology, &losses),
-        },
-        losses,
-        findings,
-        members: topology.nodes.iter().map(|node| check(node, members)).collect(),
-    }
+    diagnosis.is_available = is_available;
+    diagnosis.is_fault_tolerant =
+        is_available && critical.is_none() && losses.iter().all(|loss| loss.is_survived);
+    diagnosis.summary = match critical {
+        _ if !is_available => format!("the cluster is unavailable from node {named}"),
+        Some(finding) => format!("the cluster serves, but has the critical finding `{}`", finding.code),
+        None => summary(&topology, &losses),
+    };
+    diagnosis.losses = losses;
+    diagnosis.findings = findings;
+    diagnosis.members = topology.nodes.iter().map(|node| check(node, members)).collect();
+    diagnosis
 }
 
 /// Converts a member's `ClusterStatus` to a `NodeReport`. `version` is set to this build's version, and the

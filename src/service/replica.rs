@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::request::Op;
-use aspen_model::{
-    Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, PublicKey, Request, limits,
-};
+use aspen_model::status::Finding;
+use aspen_model::{Admitted, AuditRecord, ClusterVersion, KvError, NodeId, PublicKey, Request, limits};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::disk_reports::{self, DiskReports, UnhealthyDisks};
 use aspen_raft::consensus::observe::{self, Route};

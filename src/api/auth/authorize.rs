@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use aspen_model::{AuthError, KeyRange, KvError, NodeReport};
+use aspen_model::status::MemberReport;
+use aspen_model::{AuthError, KeyRange, KvError};
 use aspen_service::Services;
 use futures::FutureExt;
 
@@ -78,10 +79,10 @@ impl Shared {
 
     /// Removes the cluster secret's checksum from each of `reports`, unless the sender is an administrator or
     /// operator. The checksum would let any client test guesses of the secret.
-    pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut NodeReport>) {
+    pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut MemberReport>) {
         let mut checks: Vec<&mut Option<u16>> = Vec::new();
         for report in reports {
-            let declaration = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut());
+            let declaration = report.vitals.as_mut().and_then(|vitals| vitals.base.declaration.as_mut());
             checks.extend(declaration.map(|it| &mut it.secret_check).filter(|check| check.is_some()));
         }
         // The operator check looks up the Unix user of a local connection, which takes milliseconds. So skip

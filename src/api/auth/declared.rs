@@ -23,8 +23,9 @@ use std::time::Duration;
 use aspen_access::declared::Declared;
 use aspen_model::auth_change::Change;
 use aspen_model::request::Op;
+use aspen_model::status::Finding;
 use aspen_model::{
-    AuthChange, AuthEnabling, ClusterVersion, Finding, KvError, NodeId, Request, Severity, UsersReport,
+    AuthChange, AuthEnabling, ClusterVersion, KvError, NodeId, Request, Severity, UsersReport,
 };
 use aspen_service::{Services, audit};
 use aspen_store::mvcc::error::StateError;

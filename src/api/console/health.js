@@ -20,10 +20,7 @@ export function judged(cluster) {
   // The number of voters that may still fail. It is negative some seconds before the node gives up its quorum.
   const spare = voters.filter((voter) => !isLost(voter)).length - Math.floor(voters.length / 2) - 1;
   const others = members.filter(({ node_id }) => node_id !== cluster.node_id);
-  const own = members.find((member) => !others.includes(member));
-  // A finding that keeps the node out of its cluster is also the detail of its state.
-  const isOutside = OUTSIDE_STATES.includes(cluster.state) ||
-    findingsOf(own).some(({ message }) => cluster.detail.startsWith(message));
+  const isOutside = OUTSIDE_STATES.includes(cluster.state) || Boolean(cluster.explanation?.kept_out_by);
   const lost = isOutside ? [] : members.filter(isLost);
   const lacksQuorum = lost.length > 0 && spare < 0;
   const troubles = [
@@ -39,9 +36,10 @@ export function judged(cluster) {
   return { ...cluster, members, troubles, isServing: cluster.state === "serving" && !lacksQuorum };
 }
 
-function ownTrouble({ state, detail }) {
-  const [message, action, ...details] = detail.split("; ");
-  return { tone: "bad", label: words(state), message, action, details: details.length ? [details.join("; ")] : [] };
+function ownTrouble({ state, detail, explanation = {} }) {
+  const { summary, action, remarks } = explanation;
+  const parts = action ? { message: summary, action, details: remarks } : { message: detail };
+  return { tone: "bad", label: words(state), ...parts };
 }
 
 function lostTrouble({ state, detail, backups }, lost, spare) {

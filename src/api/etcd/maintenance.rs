@@ -34,7 +34,7 @@ pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<St
         raft_index: status.last_log_index.unwrap_or(0),
         raft_applied_index: status.applied_index.unwrap_or(0),
         raft_term: status.term,
-        errors: if status.state == NodeState::Serving { Vec::new() } else { vec![status.detail] },
+        errors: if status.state == NodeState::Serving { Vec::new() } else { vec![status.detail.clone()] },
         is_learner: status.role == Role::Learner,
     })
 }
@@ -51,8 +51,9 @@ pub(super) async fn alarm(etcd: Etcd, _: Caller, request: AlarmRequest) -> Resul
         let disk = node.report.as_ref().and_then(|report| report.disk);
         disk.is_some_and(|disk| matches!(disk.state, DiskState::Full | DiskState::Exhausted))
     });
-    let is_meant =
-        |node: &aspen_model::NodeView| request.member_id == 0 || request.member_id == node.node_id.0;
+    let is_meant = |node: &aspen_model::status::MemberView| {
+        request.member_id == 0 || request.member_id == node.node_id.0
+    };
     let alarms = full.filter(is_meant);
     let alarms =
         alarms.map(|node| AlarmMember { member_id: node.node_id.0, alarm: AlarmType::Nospace.into() });

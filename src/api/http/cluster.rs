@@ -8,9 +8,9 @@ use aspen_model::json::{
     AddLearnerForm, ChangeMembershipForm, FinalizedForm, LeaderForm, NewTicket, NewTicketForm,
     ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
+use aspen_model::status::{Diagnosis, Overview};
 use aspen_model::{
-    ClusterError, ClusterOverview, ClusterStatus, Diagnosis, KvError, MembershipChange, MembershipChanged,
-    TicketId, WithBackups, limits,
+    ClusterError, ClusterStatus, KvError, MembershipChange, MembershipChanged, TicketId, limits,
 };
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -141,18 +141,18 @@ pub(crate) async fn change_membership(
 pub(crate) async fn cluster(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-) -> Json<WithBackups<ClusterOverview>> {
+) -> Json<Overview> {
     let (mut nodes, backups) = tokio::join!(shared.api.agents.overview(), backup::status(&shared));
     let reports = nodes.iter_mut().filter_map(|node| node.report.as_mut()).collect();
     shared.redact(&sender, reports).await;
-    Json(WithBackups::new(ClusterOverview { status: shared.api.cluster.status(), nodes }, backups))
+    Json(Overview::new(shared.api.cluster.status(), nodes, backups))
 }
 
 /// Diagnoses the cluster for `aspen doctor`: which failures it survives, and what to change.
-pub(crate) async fn doctor(
-    State(shared): State<Arc<Shared>>,
-) -> Result<Json<WithBackups<Diagnosis>>, ApiError> {
+pub(crate) async fn doctor(State(shared): State<Arc<Shared>>) -> Result<Json<Diagnosis>, ApiError> {
     let (diagnosis, backups) =
         tokio::join!(shared.api.agents.diagnose(Duration::ZERO), backup::status(&shared));
-    Ok(Json(WithBackups::new(diagnosis?, backups)))
+    let mut diagnosis = diagnosis?;
+    diagnosis.backups = backups;
+    Ok(Json(diagnosis))
 }

@@ -27,7 +27,7 @@ pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
 /// `serializable=true`, which etcd's liveness probes send, a node also passes while it has no leader or is
 /// recovering.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
-    let form = HealthForm::from(&shared.api.cluster.status());
+    let form = HealthForm::from(&shared.api.cluster.status().base);
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
     let passes =
         form.healthy || (is_local && matches!(form.state, NodeState::NoLeader | NodeState::Recovering));

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
+use aspen_model::status::{AgentReply, MemberReport};
 use aspen_model::{
-    Activity, AgentError, AgentReply, AgentRequest, Election, FilesCompacted, LogFilterSet, NodeId,
-    NodeReport, SnapshotMade,
+    Activity, AgentError, AgentRequest, Election, FilesCompacted, LogFilterSet, NodeId, SnapshotMade,
 };
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
@@ -46,7 +46,7 @@ pub(crate) async fn report(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
     PathParam(id): PathParam,
-) -> Result<Json<NodeReport>, ApiError> {
+) -> Result<Json<MemberReport>, ApiError> {
     let take = |reply| if let AgentReply::Report(report) = reply { Ok(*report) } else { Err(reply) };
     let Json(mut report) = ask(&shared, &id, AgentRequest::Report, take).await?;
     shared.redact(&sender, vec![&mut report]).await;

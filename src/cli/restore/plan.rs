@@ -6,7 +6,7 @@
 
 use aspen_client::KvClient;
 use aspen_model::json::{AuditRecordForm, RestoreReportForm};
-use aspen_model::{AuditRecord, BackupCatalog, BackupOrigin};
+use aspen_model::{BackupCatalog, BackupOrigin};
 use aspen_store::copies::backup::BackupHeader;
 
 use crate::args::{RestoreArgs, RestoreUsers};
@@ -141,33 +141,12 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
         return Ok(false);
     }
     match client.audit(usize::MAX).await {
-        Ok(audit) => Ok(audit.records.iter().any(|record| loses_id_after(record, origin.created_ms))),
+        Ok(audit) => {
+            let mut later = audit.records.iter().filter(|record| record.at_ms >= origin.created_ms);
+            Ok(later.any(AuditRecordForm::is_recovery_with_unrelated_id))
+        }
         Err(error) if error.is_unavailable() => Err(error.into()),
         // Treat any other error as "no such recovery", because early releases have no audit log.
         Err(_) => Ok(false),
-    }
-}
-
-/// Whether an audit record shows a recovery, at or after `time_ms`, that gave the cluster a new ID unrelated
-/// to its old one. Recoveries by releases up to 0.1.3 did that.
-fn loses_id_after(record: &AuditRecordForm, time_ms: u64) -> bool {
-    record.action == AuditRecord::RECOVER
-        && record.detail.ends_with(AuditRecord::UNRELATED_ID_ENDING)
-        && record.at_ms >= time_ms
-}
-
-#[cfg(test)]
-mod tests {
-    use aspen_model::NodeId;
-
-    use super::*;
-
-    #[test]
-    fn only_a_later_recovery_by_an_older_release_hides_the_origin_of_a_backup() {
-        let record =
-            |detail: &str| AuditRecordForm::from(AuditRecord::begin(NodeId(1), "", "recover", detail));
-        let old = record("forced a new cluster of node 1 alone");
-        assert!(loses_id_after(&old, 0) && !loses_id_after(&old, u64::MAX));
-        assert!(!loses_id_after(&record("forced a new cluster of node 1 alone, with a related ID"), 0));
     }
 }

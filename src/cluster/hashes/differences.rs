@@ -8,7 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{NodeId, Severity};
 use serde::{Deserialize, Serialize};
 
 use super::chunk::Hashed;

@@ -12,7 +12,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView};
+use aspen_model::status::{MemberReport, MemberView};
+use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeState};
 
 /// How long a voter must have been fit to lead before it gets the leadership. This keeps the leadership away
 /// from a node that crashes soon after each start.
@@ -38,7 +39,7 @@ pub(super) struct Poll<'a> {
     pub leader: NodeId,
     pub term: u64,
     pub voters: &'a [NodeId],
-    pub views: &'a [NodeView],
+    pub views: &'a [MemberView],
 }
 
 impl Poll<'_> {
@@ -55,13 +56,13 @@ impl Poll<'_> {
         })
     }
 
-    fn report_of(&self, node_id: NodeId) -> Option<&NodeReport> {
+    fn report_of(&self, node_id: NodeId) -> Option<&MemberReport> {
         self.views.iter().find(|view| view.node_id == node_id)?.report.as_ref()
     }
 
     /// Returns the voters whose `leader_priority` is higher than the leader's, with their reports. `own` is
     /// the leader's report.
-    fn above(&self, own: &NodeReport) -> impl Iterator<Item = (NodeId, &NodeReport)> {
+    fn above(&self, own: &MemberReport) -> impl Iterator<Item = (NodeId, &MemberReport)> {
         let own = priority(own);
         let reports = self.voters.iter().filter_map(|voter| Some((*voter, self.report_of(*voter)?)));
         reports.filter(move |(_, report)| priority(report) > own)
@@ -70,7 +71,7 @@ impl Poll<'_> {
     /// Whether the voter that sent `report` could lead now. Among other conditions, it must have applied
     /// `committed`, the leader's committed index at the previous poll. The current index is not used, because
     /// under heavy writes even a healthy voter is always slightly behind it.
-    fn is_fit(&self, report: &NodeReport, committed: Option<u64>) -> bool {
+    fn is_fit(&self, report: &MemberReport, committed: Option<u64>) -> bool {
         let paths = report.peers.iter().filter(|path| path.path_type.is_some());
         let reached = 1 + paths.filter(|path| self.voters.contains(&path.node_id)).count();
         report.state == NodeState::Serving
@@ -82,11 +83,11 @@ impl Poll<'_> {
     }
 }
 
-fn priority(report: &NodeReport) -> u32 {
+fn priority(report: &MemberReport) -> u32 {
     report.vitals.as_ref().map_or(LEADER_PRIORITY_DEFAULT, |vitals| vitals.leader_priority)
 }
 
-fn is_stopping(report: &NodeReport) -> bool {
+fn is_stopping(report: &MemberReport) -> bool {
     report.vitals.as_ref().is_some_and(|vitals| vitals.is_stopping)
 }
 

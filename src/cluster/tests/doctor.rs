@@ -1,13 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use aspen_model::status::{Diagnosis, Finding, MemberView};
 use aspen_model::{
-    Declaration, Diagnosis, DiskState, Finding, Listed, Member, NodeId, NodeState, NodeView, PathType,
-    PublicKey, Role, Severity,
+    Declaration, DiskState, Listed, Member, NodeId, NodeState, PathType, PublicKey, Role, Severity,
 };
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_service::doctor::{Fingerprints, Occupant, diagnose};
 
-use crate::test_reports::{healthy, report, vitals};
+use crate::test_reports::{findings, healthy, report, vitals};
 
 /// The relay on the machine of node 1.
 const RELAY: &str = "http://192.0.2.1:4602/";
@@ -15,7 +15,7 @@ const RELAY: &str = "http://192.0.2.1:4602/";
 struct Cluster {
     members: Vec<Member>,
     joint_voters: Vec<BTreeSet<NodeId>>,
-    views: Vec<NodeView>,
+    views: Vec<MemberView>,
     clock: Option<ClockOffset>,
     occupants: BTreeMap<NodeId, Occupant>,
     fingerprints: BTreeMap<NodeId, Fingerprints>,
@@ -47,7 +47,7 @@ impl Cluster {
         }
     }
 
-    fn view(&mut self, id: usize) -> &mut NodeView {
+    fn view(&mut self, id: usize) -> &mut MemberView {
         &mut self.views[id - 1]
     }
 
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     fn reporting(mut self, id: usize, severity: Severity, code: &str, message: &str) -> Self {
-        vitals(self.view(id)).findings.push(Finding::new(severity, code, message, "act"));
+        findings(self.view(id)).push(Finding::new(severity, code, message, "act"));
         self
     }
 
@@ -130,7 +130,7 @@ fn it_takes_three_voters_and_a_fourth_adds_nothing() {
 
 #[test]
 fn an_unhealthy_voter_does_not_count_towards_a_majority() {
-    type Break = fn(&mut NodeView);
+    type Break = fn(&mut MemberView);
     let faults: [(&str, Break); 6] = [
         ("member_down", |view| view.report = None),
         ("member_lags", |view| report(view).lag_entries = 10_001),
@@ -361,15 +361,16 @@ fn advice_fits_the_way_of_forming_and_yields_to_the_reconciler() {
     };
     down(None).advises("member_down", "member remove 3");
     down(Some(Occupant::Waiting)).advises("member_down", "a new ID");
-    for (code, message, part) in [
-        ("membership_waits", "node 31 waits", "in its place in `peers`"),
-        ("membership_waits", "node 3 waits", "the leader's finding"),
-        ("member_not_declared", "node 3 is a member", "member remove 3"),
+    for (code, about, part) in [
+        ("membership_waits", 31, "in its place in `peers`"),
+        ("membership_waits", 3, "the leader's finding"),
+        ("member_not_declared", 3, "member remove 3"),
     ] {
-        down(None)
-            .listing(&[&[2, 3]])
-            .reporting(1, Severity::Note, code, message)
-            .advises("member_down", part);
+        let mut cluster = down(None).listing(&[&[2, 3]]);
+        // Only the field says which member is meant, even if a name in the message looks like another ID.
+        let finding = Finding::new(Severity::Note, code, "the machine (node 3) waits", "act");
+        findings(cluster.view(1)).push(finding.about([NodeId(about)]));
+        cluster.advises("member_down", part);
     }
 }
 

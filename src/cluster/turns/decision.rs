@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
+use aspen_model::status::{MemberReport, MemberView};
+use aspen_model::{NodeId, NodeState, RestartTurn};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
 /// How long this node delays its own restart for another voter that is restarting or catching up. It waits
@@ -27,7 +28,7 @@ pub(super) enum Condition {
 }
 
 impl Condition {
-    pub fn of(report: Option<&NodeReport>, committed: Option<u64>) -> Self {
+    pub fn of(report: Option<&MemberReport>, committed: Option<u64>) -> Self {
         let Some(report) = report else { return Self::Absent };
         match report.vitals.as_ref().map(|vitals| (vitals.is_stopping, vitals.restart)) {
             Some((true, _) | (_, Some(RestartTurn::Claimed))) => Self::Stopping,
@@ -97,18 +98,19 @@ pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
 
 /// Whether the member in `view` is restarting or waiting to restart, and its settings are valid. They count
 /// as valid unless the member rejected them at its last reload.
-pub(super) fn restarts_with_valid_settings(view: &NodeView) -> bool {
+pub(super) fn restarts_with_valid_settings(view: &MemberView) -> bool {
     let Some(vitals) = view.report.as_ref().and_then(|report| report.vitals.as_ref()) else { return false };
     vitals.restart.is_some() && vitals.findings.iter().all(|finding| finding.code != RELOAD_REFUSED)
 }
 
 #[cfg(test)]
 mod tests {
-    use aspen_model::{Finding, Severity};
+    use aspen_model::Severity;
+    use aspen_model::status::Finding;
 
     use super::Condition::{Absent, Behind, Serving, Stopping, Waiting};
     use super::*;
-    use crate::test_reports::{healthy, report, vitals};
+    use crate::test_reports::{findings, healthy, report, vitals};
 
     /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for
     /// `unfit_s`.
@@ -179,7 +181,7 @@ mod tests {
         assert!(!restarts_with_valid_settings(view));
         vitals(view).restart = Some(RestartTurn::Waiting);
         assert!(restarts_with_valid_settings(view));
-        vitals(view).findings.push(Finding::new(Severity::Critical, RELOAD_REFUSED, "", ""));
+        findings(view).push(Finding::new(Severity::Critical, RELOAD_REFUSED, "", ""));
         assert!(!restarts_with_valid_settings(view));
     }
 }

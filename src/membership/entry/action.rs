@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterId, Founders, Founding, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::roster::Roster;
 use serde::{Deserialize, Serialize};
 

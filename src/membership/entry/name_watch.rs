@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aspen_model::{Finding, PublicKey, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{PublicKey, Severity};
 
 use super::names::{assign, member_at};
 use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};

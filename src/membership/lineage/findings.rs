@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use aspen_model::{ClusterId, Finding, NodeId, Revision, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterId, NodeId, Revision, Severity};
 use aspen_store::metadata::proofs::Exclusion;
 use aspen_store::suggest::{offline_command, quoted_absolute};
 

@@ -13,7 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::{ClusterVersion, Finding, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterVersion, NodeId, Severity};
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
 
@@ -59,18 +60,22 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn waits(&mut self, message: String, action: impl Into<String>) {
-        self.findings.push(Finding::new(Severity::Warning, "membership_waits", message, action));
+    fn waits(&mut self, about: &[NodeId], message: String, action: impl Into<String>) {
+        let finding = Finding::new(Severity::Warning, "membership_waits", message, action);
+        self.findings.push(finding.about(about.iter().copied()));
     }
 
-    fn catches_up(&mut self, new: &Seen, then: &str) {
+    /// Reports that `new` must catch up before it replaces `old`, or before it gets a vote of its own.
+    fn catches_up(&mut self, new: &Seen, old: Option<&Seen>) {
+        let about: Vec<NodeId> = [new].into_iter().chain(old).map(|member| member.id).collect();
+        let then = old.map_or_else(|| "gets a vote".to_owned(), |old| format!("replaces {}", old.label()));
         if new.lacks_space {
             let message = format!("{} {then} once it has enough disk space", new.label());
-            return self.waits(message, "free space on its disk, or give it a larger one");
+            return self.waits(&about, message, "free space on its disk, or give it a larger one");
         }
         let message = format!("{} {then} once it has caught up with the leader's data", new.label());
         let action = format!("wait. If that node is gone, run `aspen member remove {}`", new.id);
-        self.findings.push(Finding::new(Severity::Note, "membership_changes", message, action));
+        self.findings.push(Finding::new(Severity::Note, "membership_changes", message, action).about(about));
     }
 
     /// Returns the learners that are waiting to be promoted to voters. Learners that are leaving, or that are
@@ -108,7 +113,7 @@ impl<'a> Plan<'a> {
             if new.contact == Contact::Steady {
                 return remove(view.votes(old).then_some(new.id));
             }
-            self.catches_up(new, &format!("replaces {}", old.label()));
+            self.catches_up(new, Some(old));
             None
         })
     }
@@ -129,6 +134,7 @@ impl<'a> Plan<'a> {
                     old.label()
                 );
                 self.waits(
+                    &[new.id, old.id],
                     message,
                     format!("stop the old one, or stop the new one and run `aspen member remove {}`", new.id),
                 );
@@ -145,7 +151,8 @@ impl<'a> Plan<'a> {
             self.successors.insert(new.id);
             let forbids_healing = new.declaration.as_ref().is_some_and(|it| it.forbids_healing);
             if let Some((reason, action)) = verdict::obstacle(view, old, forbids_healing) {
-                self.waits(format!("{} does not replace {} yet: {reason}", new.label(), old.label()), action);
+                let message = format!("{} does not replace {} yet: {reason}", new.label(), old.label());
+                self.waits(&[new.id, old.id], message, action);
             } else if old.contact == Contact::Silent && (new.contact == Contact::Steady || !view.votes(old)) {
                 let why = Why::Superseded(new.id);
                 step.get_or_insert(Step::Remove {
@@ -154,7 +161,7 @@ impl<'a> Plan<'a> {
                     why,
                 });
             } else {
-                self.catches_up(new, &format!("replaces {}", old.label()));
+                self.catches_up(new, Some(old));
             }
         }
         step
@@ -177,6 +184,7 @@ impl<'a> Plan<'a> {
             if view.version < ClusterVersion::FOURTH {
                 let action = format!("run `aspen member remove {}`", old.id);
                 self.waits(
+                    &[old.id],
                     format!("{message}, but lists remove members only from cluster version 4 on"),
                     action,
                 );
@@ -184,6 +192,7 @@ impl<'a> Plan<'a> {
                 ready.push(old);
             } else {
                 self.waits(
+                    &[old.id],
                     format!("{message}, but runs with the old list"),
                     "give it the new list, or stop it",
                 );
@@ -222,6 +231,7 @@ impl<'a> Plan<'a> {
             return remove(old, None);
         };
         self.waits(
+            &[first.id],
             format!("{} is no longer declared in `{setting}`, and votes until {until}", first.label()),
             action,
         );
@@ -232,7 +242,7 @@ impl<'a> Plan<'a> {
         let view = self.view;
         let (steady, behind): (Vec<_>, Vec<_>) =
             self.candidates().into_iter().partition(|it| it.contact == Contact::Steady);
-        behind.iter().for_each(|new| self.catches_up(new, "gets a vote"));
+        behind.iter().for_each(|new| self.catches_up(new, None));
         let ids: Vec<NodeId> = steady.iter().map(|new| new.id).collect();
         let first = *steady.first()?;
         let grows_to_two =
@@ -249,6 +259,7 @@ impl<'a> Plan<'a> {
             None => "start a third declared machine".to_owned(),
         };
         self.waits(
+            &[first.id],
             format!(
                 "{} stays a learner, because as a voter its failure would cost the quorum",
                 first.label()
@@ -275,7 +286,9 @@ impl<'a> Plan<'a> {
         for member in view.members.values().filter(|it| view.is_unlisted(it) && !view.is_dropped(it)) {
             let message = format!("{} is a member, but is not declared in `{setting}`", member.label());
             let action = format!("add it to the lists, or run `aspen member remove {}`", member.id);
-            self.findings.push(Finding::new(Severity::Note, "member_not_declared", message, action));
+            self.findings.push(
+                Finding::new(Severity::Note, "member_not_declared", message, action).about([member.id]),
+            );
         }
     }
 

@@ -1,7 +1,8 @@
 //! The part of a member's status report that the leader's reconciler uses: the member's settings, applied
 //! index and disk status.
 
-use aspen_model::{Declaration, DiskState, DiskStatus, NodeReport};
+use aspen_model::status::MemberReport;
+use aspen_model::{Declaration, DiskState, DiskStatus};
 
 /// The finding code that a member reports when it refuses entries or a snapshot for lack of disk space. The
 /// leader matches on this code, so it must stay stable.
@@ -26,13 +27,13 @@ pub struct Condition {
     pub refuses_data: bool,
 }
 
-impl From<&NodeReport> for Report {
-    fn from(report: &NodeReport) -> Self {
+impl From<&MemberReport> for Report {
+    fn from(report: &MemberReport) -> Self {
         let vitals = report.vitals.as_ref();
         let condition = Condition {
             applied_index: Some(report.applied_index.unwrap_or(0)),
             disk: report.disk,
-            refuses_data: vitals.is_some_and(|it| it.findings.iter().any(|it| it.code == NO_DISK_SPACE)),
+            refuses_data: report.findings().iter().any(|finding| finding.code == NO_DISK_SPACE),
         };
         // A member that runs an older release does not report what its settings declare, so an empty
         // `Declaration` is used for it.

@@ -1,5 +1,6 @@
 //! The decisions of the reconciler. Machine N has the key N, and is node N.
 
+use aspen_model::status::Finding;
 use aspen_model::{
     Admitted, ClusterVersion, Declaration, Joiner, Listed, NodeId, NodeInfo, PublicKey, SecretHash,
 };
@@ -59,6 +60,17 @@ fn declared(voters: u8, members: u8) -> View {
 }
 
 impl View {
+    /// `aspen doctor` relies on `node_ids`, so a finding about a change must list the members that it names.
+    fn assert_names_its_members(&self, finding: &Finding) {
+        if ["repeated_healing", "declared_not_member"].contains(&finding.code.as_str()) {
+            return;
+        }
+        let named = self.members.values().filter(|member| finding.message.contains(&member.label()));
+        let mut listed = finding.node_ids.clone();
+        listed.sort();
+        assert_eq!(listed, named.map(|member| member.id).collect::<Vec<_>>(), "{finding:?}");
+    }
+
     fn with(mut self, n: u8, change: impl FnOnce(&mut Seen)) -> Self {
         change(self.members.get_mut(&id(n)).unwrap());
         self
@@ -96,6 +108,7 @@ impl View {
     fn waits(&self, reason: &str) {
         let (step, findings) = next_step(self);
         assert!(step.is_none() && format!("{findings:?}").contains(reason), "{step:?}, {findings:?}");
+        findings.iter().for_each(|finding| self.assert_names_its_members(finding));
     }
 
     /// The answer to the key `n`, whose directory is that of node 3.

@@ -12,7 +12,8 @@
 //!   is told that it is a copy.
 //! - A key that an operator has removed returns only with a join ticket and an empty data directory.
 
-use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{Admitted, JoinRefusal, NodeId, Severity};
 use aspen_store::mvcc::machine::Machine;
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
@@ -102,13 +103,14 @@ fn decide(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
             id == member.id && member.admitted.is_none_or(|it| it.incarnation == held)
         })
     };
-    let who =
-        of_key.or(of_data).map_or_else(|| format!("the key {}", joiner.public_key.short()), Seen::label);
+    let known = of_key.or(of_data);
+    let who = known.map_or_else(|| format!("the key {}", joiner.public_key.short()), Seen::label);
+    let about = known.map(|member| member.id);
     let wait = |(reason, action): (String, String)| {
         let message = format!("the machine of {who} needs a new ID, because {cause}, but {reason}");
-        Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action))
+        Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action).about(about))
     };
-    if let Some(verdict) = judge_data(of_key, &call.application, dossier, &who) {
+    if let Some(verdict) = judge_data(of_key, &call.application, dossier, &who, about) {
         return verdict;
     }
     let admission = match of_key {
@@ -187,6 +189,7 @@ fn judge_data(
     application: &Application,
     dossier: &Dossier,
     who: &str,
+    about: Option<NodeId>,
 ) -> Option<Verdict> {
     #[cfg(madsim)]
     let dossier = &Dossier {
@@ -202,12 +205,12 @@ fn judge_data(
             "the machine of {who} may hold committed writes that the cluster lacks, so it does not heal: the leader's log does not show all of its entries"
         );
         let finding = Finding::new(Severity::Critical, "member_diverged", message, DIVERGED_ACTION);
-        return Some(Verdict::Refuse(Decision::Diverged, finding));
+        return Some(Verdict::Refuse(Decision::Diverged, finding.about(about)));
     }
     if member.is_some_and(|member| is_copy_of(member, application)) {
         let message = format!("a copy of the machine of {who} has run beside its original, and was refused");
         let finding = Finding::new(Severity::Warning, "membership_waits", message, COPY_ACTION);
-        return Some(Verdict::Refuse(Decision::Copy, finding));
+        return Some(Verdict::Refuse(Decision::Copy, finding.about(about)));
     }
     (application.cause == Cause::Disputed).then_some(Verdict::Answer(Decision::Member))
 }

@@ -9,10 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use aspen_model::{Admitted, ClusterVersion, Declaration, NodeId, NodeInfo, PublicKey};
 use aspen_store::mvcc::machine::Machine;
 
-/// The text before a member's ID in the reconciler's findings. A `Finding` has no field for its subject, so
-/// `aspen doctor` searches for this text, also in the findings of released nodes. It must stay stable.
-pub const NODE_LABEL: &str = "node ";
-
 /// How responsive and up to date a member is, as the leader sees it. The variants are ordered from worst to
 /// best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +57,7 @@ impl Seen {
     }
 
     pub fn label(&self) -> String {
-        format!("{NODE_LABEL}{}", self.id.named(Some(&self.machine.name)))
+        format!("node {}", self.id.named(Some(&self.machine.name)))
     }
 }
 

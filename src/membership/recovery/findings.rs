@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use aspen_model::{ClusterId, Finding, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterId, NodeId, Severity};
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
 /// The finding code for a node that has stopped because `aspen-node recover` has replaced its cluster. The

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use aspen_model::{ClusterId, Finding, NodeId, PublicKey};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterId, NodeId, PublicKey};
 
 use super::decision::{Decision, Evidence, decide};
 use super::findings;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use aspen_membership::entry::names::NameRefusal;
 use aspen_membership::entry::{Event, Failure, Observation, Record, Secret, Settings};
-use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, Peer, PublicKey, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer, PublicKey, Severity};
 use aspen_raft::RaftHandle;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
 use aspen_service::members::facts;

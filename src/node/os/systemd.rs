@@ -17,8 +17,8 @@ use std::{env, fs};
 
 use aspen_access::notify_socket::{self, NOTIFY_SOCKET};
 use aspen_client::printable;
-use aspen_membership::entry::STATE_LABEL;
-use aspen_model::{ClusterStatus, NodeState};
+use aspen_model::NodeState;
+use aspen_model::status::Status;
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
@@ -64,7 +64,7 @@ pub(crate) fn still_starting(progress: &str) {
 
 /// Tells systemd that the node is ready, meaning that its ports are open and its tasks run. Also sends its
 /// status line.
-pub fn ready(status: &ClusterStatus) {
+pub fn ready(status: &Status) {
     notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
 
@@ -194,18 +194,16 @@ impl Systemd {
 
 /// Builds the status line for `systemctl status`: the node's status text, plus its revision and how many
 /// committed entries it has yet to apply.
-fn status_line(status: &ClusterStatus) -> String {
+fn status_line(status: &Status) -> String {
     let behind = status.committed_index.unwrap_or(0).saturating_sub(status.applied_index.unwrap_or(0));
-    let (detail, state) =
-        status.detail.split_at(status.detail.rfind(STATE_LABEL).unwrap_or(status.detail.len()));
-    let mut text = detail.to_owned();
+    let mut explanation = status.explain();
     if matches!(status.state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering) {
-        text.push_str(&format!(", at revision {}", status.revision));
+        explanation.append(&format!(", at revision {}", status.revision));
     }
     if behind > 0 {
-        text.push_str(&format!(", {behind} entries behind"));
+        explanation.append(&format!(", {behind} entries behind"));
     }
-    text + state
+    explanation.to_string()
 }
 
 fn notify(state: &[NotifyState<'_>]) {

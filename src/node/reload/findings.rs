@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use aspen_access::declared::Declared;
-use aspen_model::{Finding, Severity};
+use aspen_model::Severity;
+use aspen_model::status::Finding;
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
 /// The most findings that a node reports about configured users that it skipped for lack of a password. The

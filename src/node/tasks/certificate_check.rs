@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use aspen_api::Tls;
 use aspen_api::client_url::ClientUrl;
-use aspen_model::{Finding, Severity};
+use aspen_model::Severity;
+use aspen_model::status::Finding;
 use aspen_raft::backend::ClusterController;
 use aspen_service::members::RaftCluster;
 

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{NodeId, Severity};
 use serde::{Deserialize, Serialize};
 
 use super::topology::{Node, Topology};

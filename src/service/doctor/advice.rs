@@ -2,8 +2,7 @@
 //! advice depends on whether the cluster was formed from a list of members or with join tickets. It must
 //! never contradict the leader's reconciler, which changes the membership automatically.
 
-use aspen_membership::reconciler::view::NODE_LABEL;
-use aspen_model::{Declaration, NodeId};
+use aspen_model::Declaration;
 
 use super::topology::{Node, Occupant, Topology};
 
@@ -28,24 +27,15 @@ fn setting(topology: &Topology<'_>) -> Option<&'static str> {
     topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
 }
 
-/// Returns the message of each finding that any member has reported with one of `codes`.
-fn reported<'a>(topology: &'a Topology<'a>, codes: &'a [&str]) -> impl Iterator<Item = &'a str> {
-    let findings = topology.nodes.iter().flat_map(Node::findings);
-    findings.filter(|finding| codes.contains(&finding.code.as_str())).map(|finding| finding.message.as_str())
-}
-
-/// Whether a finding is about the node `id`.
-fn mentions(message: &str, id: NodeId) -> bool {
-    message
-        .split(&format!("{NODE_LABEL}{id}"))
-        .skip(1)
-        .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
-}
-
 /// Returns advice on how to add a voter, with `more` appended. If the leader is already changing the
 /// membership automatically, or expects to, the advice only points to the leader's findings.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
-    if reported(topology, &CHANGE_CODES).next().is_some() {
+    if topology
+        .nodes
+        .iter()
+        .flat_map(Node::findings)
+        .any(|finding| CHANGE_CODES.contains(&finding.code.as_str()))
+    {
         return "the leader changes the voters by itself. The other findings say what it waits for"
             .to_owned();
     }
@@ -62,7 +52,12 @@ pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
 /// Returns advice for the operator on how to restore or replace a member that does not answer.
 pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let id = node.id();
-    let is_reported = |codes: &[&str]| reported(topology, codes).any(|message| mentions(message, id));
+    let is_reported = |codes: &[&str]| {
+        let reports = topology.nodes.iter().filter_map(|node| node.report);
+        reports
+            .flat_map(|report| report.findings_about(id))
+            .any(|finding| codes.contains(&finding.code.as_str()))
+    };
     if is_reported(&CHANGE_CODES) {
         return "follow the leader's finding about this member".to_owned();
     }
@@ -91,8 +86,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use aspen_membership::reconciler::view::Seen;
-    use aspen_model::{Member, Role};
+    use aspen_model::{Member, NodeId, Role};
 
     use super::*;
 
@@ -134,14 +128,6 @@ mod tests {
     fn a_running_machine_that_stays_out_may_have_been_refused_as_a_copy() {
         for occupant in [Occupant::Refusing, Occupant::Waiting] {
             assert!(advice_for(Some(occupant)).contains("delete the file `refused-copy`"), "{occupant:?}");
-        }
-    }
-
-    #[test]
-    fn member_is_recognized_by_the_label_of_this_and_of_released_reconcilers() {
-        let label = Seen { id: NodeId(31), ..Seen::default() }.label();
-        for message in [label.as_str(), "node 31 (c) is no longer declared in `peers`"] {
-            assert_eq!([3, 31].map(|id| mentions(message, NodeId(id))), [false, true], "{message}");
         }
     }
 }

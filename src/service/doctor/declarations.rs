@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use aspen_model::{Declaration, Finding, Listed, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{Declaration, Listed, Severity};
 
 use super::topology::{Node, Topology};
 

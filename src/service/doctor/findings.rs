@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::duration::human_ms;
-use aspen_model::{DiskState, Finding, NodeId, NodeReport, NodeState, Severity};
+use aspen_model::status::{Finding, MemberReport};
+use aspen_model::{DiskState, NodeId, NodeState, Severity};
 use aspen_raft::consensus::observe::describe_joint;
 
 use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
@@ -29,8 +30,8 @@ const LAG_ACTION: &str =
 
 /// If `report` shows that this node takes no part in its cluster, returns the node's own findings, most
 /// severe first. Otherwise returns `None`. Such a node cannot check the other members.
-pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>> {
-    let mut findings = report.vitals.as_ref().map(|vitals| vitals.findings.clone()).unwrap_or_default();
+pub(super) fn of_outsider(own: &str, report: &MemberReport) -> Option<Vec<Finding>> {
+    let mut findings = report.findings().to_vec();
     if !findings.iter().any(|finding| OUTSIDER_CODES.contains(&finding.code.as_str())) {
         if report.state != NodeState::Removed {
             return None;
@@ -50,7 +51,7 @@ pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>
 /// All findings, the most severe first.
 pub(super) fn all(
     own: &str,
-    report: Option<&NodeReport>,
+    report: Option<&MemberReport>,
     topology: &Topology<'_>,
     fingerprints: &BTreeMap<NodeId, Fingerprints>,
 ) -> Vec<Finding> {
@@ -58,8 +59,7 @@ pub(super) fn all(
         let action = "run `aspen status` to see what it waits for";
         let message = format!("node {own} is not in a cluster yet");
         // The node's own findings may explain why it reaches no member.
-        let reported =
-            report.iter().flat_map(|report| &report.vitals).flat_map(|vitals| vitals.findings.clone());
+        let reported = report.into_iter().flat_map(MemberReport::findings).cloned();
         let mut findings = vec![Finding::new(Severity::Critical, "no_cluster", message, action)];
         findings.extend(reported);
         findings.sort_by_key(|finding| finding.severity);

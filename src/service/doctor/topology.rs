@@ -9,10 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
-use aspen_model::{
-    Declaration, DiskState, Finding, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType,
-    Role,
-};
+use aspen_model::status::{Finding, MemberReport, MemberView, Vitals};
+use aspen_model::{Declaration, DiskState, Member, NodeId, NodeState, PathType, Role};
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 
@@ -48,7 +46,7 @@ pub enum Occupant {
 /// A member, with the report that it sent to this node or the reason why there is none.
 pub(super) struct Node<'a> {
     pub member: &'a Member,
-    pub report: Option<&'a NodeReport>,
+    pub report: Option<&'a MemberReport>,
     /// Why there is no report.
     pub reason: Option<&'a str>,
     pub occupant: Option<Occupant>,
@@ -87,14 +85,14 @@ impl<'a> Node<'a> {
 
     /// The findings that the member itself has reported.
     pub fn findings(&self) -> &'a [Finding] {
-        self.vitals().map_or(&[], |vitals| &vitals.findings)
+        self.report.map_or(&[], MemberReport::findings)
     }
 
     pub fn is_voter(&self) -> bool {
         self.member.role != Role::Learner
     }
 
-    pub fn vitals(&self) -> Option<&'a NodeVitals> {
+    pub fn vitals(&self) -> Option<&'a Vitals> {
         self.report?.vitals.as_ref()
     }
 
@@ -158,7 +156,7 @@ impl<'a> Topology<'a> {
         own: NodeId,
         members: &'a [Member],
         joint_voters: &'a [BTreeSet<NodeId>],
-        answers: &'a [(NodeView, Option<ClockOffset>)],
+        answers: &'a [(MemberView, Option<ClockOffset>)],
         occupants: &BTreeMap<NodeId, Occupant>,
     ) -> Self {
         let has_path = |from: NodeId, to: NodeId| {

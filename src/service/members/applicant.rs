@@ -6,7 +6,8 @@ use std::time::Duration;
 use aspen_membership::application::{Application, Cause, Decision, Held};
 use aspen_membership::entry::{State, obstacle};
 use aspen_membership::lineage::testimony::Stage;
-use aspen_model::{ClusterVersion, Finding, Joiner, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterVersion, Joiner, Severity};
 use aspen_raft::consensus::observe;
 use aspen_store::metadata::Metadata;
 

@@ -1,16 +1,14 @@
 //! Builds the cluster's status as this node sees it, including the message that explains the node's state.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use aspen_membership::entry::STATE_LABEL;
+use aspen_membership::entry::State;
 use aspen_membership::lineage::testimony::Stage;
 use aspen_membership::recovery::watch::NODE_RECOVERED;
 use aspen_model::duration::human;
-use aspen_model::{
-    CLAUSE_SEPARATOR, ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo,
-    NodeState, Role,
-};
+use aspen_model::status::{Explanation, Finding, Status};
+use aspen_model::{ClusterStatus, DiskState, DiskStatus, KvError, Member, NodeId, NodeInfo, NodeState, Role};
 use aspen_raft::consensus::observe::{self, Metrics, Route};
 use aspen_store::copies::snapshot::Receiving;
 use aspen_store::metadata::Metadata;
@@ -26,81 +24,39 @@ pub(super) fn status(
     views: &LeaderViews,
     metadata: &Metadata,
     founding: Option<&BootstrapStatus>,
-) -> ClusterStatus {
+) -> Status {
     let metrics = observe::metrics(&replica.raft);
-    let now = std::time::Instant::now();
+    let now = Instant::now();
     let disk = replica.disk.status(now);
-    let (mut state, mut detail) = state(replica, &metrics);
-    if replica.is_removed() && state != NodeState::Stopping {
-        state = NodeState::Removed;
-        detail = format!(
-            "node {} was removed from the cluster: stop it, and join the machine again with an empty data directory",
-            metrics.id
-        );
-    }
-    if state == NodeState::WaitingForInit {
-        detail = match founding {
-            Some(progress) => progress.message(),
-            None => {
-                format!("{detail}: {}", how_to_get_into_a_cluster(metrics.id, !metadata.peers().is_empty()))
-            }
-        };
-    }
-    let findings = replica.findings.all();
-    let stage = replica.consensus.gate.stage();
-    if stage.is_excluded() && matches!(state, NodeState::Serving | NodeState::Recovering) {
-        state = NodeState::NoLeader;
-    }
-    let codes = Finding::KEPT_OUT_CODES;
-    let waits = codes.into_iter().find_map(|code| findings.iter().find(|finding| finding.code == code));
-    let waits = waits.filter(|_| state != NodeState::Stopping);
-    if let Some(Finding { message, action, .. }) = &waits {
-        detail = format!("{message}; {action}");
-    }
+    let (mut state, mut explanation) = own_state(replica, &metrics, metadata, founding);
     if let Some(Receiving { received_bytes, total_bytes }) = replica.reader.receiving_snapshot() {
         let (received, total) = (ByteSize(received_bytes), ByteSize(total_bytes));
         let transfer = format!("has received {received} of the leader's snapshot of up to {total}");
-        detail = match state {
-            NodeState::WaitingForInit => format!("node {} is joining, and {transfer}", metrics.id),
-            _ => format!("{detail}{CLAUSE_SEPARATOR}it {transfer}"),
-        };
+        if state == NodeState::WaitingForInit {
+            explanation.summary = format!("node {} is joining, and {transfer}", metrics.id);
+            explanation.action = None;
+        } else {
+            explanation.remarks.push(format!("it {transfer}"));
+        }
     }
     if let Some(time) = replica.disk.hanging(now)
         && matches!(state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering)
     {
         state = NodeState::DiskStalled;
-        detail = format!("{detail}, but its disk has not finished a write for {}", human(time));
+        explanation.append(&format!(", but its disk has not finished a write for {}", human(time)));
     }
     if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
-        detail.push_str(&full(replica.disk.medium(), &disk));
+        explanation.remarks.push(full(replica.disk.medium(), &disk));
     }
+    // The message of a node that waits for the initial members may already quote this cause.
     if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.isolation_cause())
         && !matches!(state, NodeState::Removed | NodeState::Stopping)
-        && waits.is_none()
-        && !detail.contains(&trouble)
+        && explanation.kept_out_by.is_none()
+        && !explanation.summary.contains(&trouble)
     {
-        detail = format!("{detail}{CLAUSE_SEPARATOR}{trouble}");
+        explanation.remarks.push(trouble);
     }
-    if let Some(joint) = observe::describe_joint(observe::joint_voters(&metrics))
-        && matches!(state, NodeState::Serving | NodeState::NoLeader)
-    {
-        detail = format!("{detail}{CLAUSE_SEPARATOR}{joint}");
-    }
-    for (old, new) in replica.reader.departures().into_iter().flatten() {
-        let is_learner =
-            |new: &NodeId| metrics.membership_config.membership().non_write_voter_ids().any(|id| id == *new);
-        if let Some(new) = new.filter(is_learner) {
-            detail = format!(
-                "{detail}{CLAUSE_SEPARATOR}node {new} replaces node {old} once it has caught up, unless you remove node {new}"
-            );
-        }
-    }
-    if let Some(Finding { message, .. }) = replica.findings.first_of(NODE_RECOVERED) {
-        detail = format!("{detail}{CLAUSE_SEPARATOR}{message}");
-    }
-    if state == NodeState::Serving && awaits_vote(replica) {
-        detail.push_str("; it is not ready until it has been promoted to voter");
-    }
+    explanation.remarks.extend(membership_remarks(replica, &metrics, state));
     // A follower with an exhausted disk accepts no log entries, so it cannot catch up to serve a linearizable
     // read. Do not report it as serving.
     if disk.state == DiskState::Exhausted
@@ -109,13 +65,14 @@ pub(super) fn status(
     {
         state = NodeState::DiskExhausted;
     }
-    if stage != Stage::Member && state != NodeState::Stopping {
-        detail = format!("{detail}{STATE_LABEL}{})", stage.name());
-    } else if state != NodeState::Serving || waits.is_some() {
-        detail = replica.entry_state().label(&detail);
-    }
+    let is_outside = state != NodeState::Serving || explanation.kept_out_by.is_some();
+    explanation.stage = match (replica.consensus.gate.stage(), replica.entry_state()) {
+        (stage, _) if stage != Stage::Member && state != NodeState::Stopping => Some(stage.name().to_owned()),
+        (_, entry) if is_outside && entry != State::Member => Some(entry.name().to_owned()),
+        _ => None,
+    };
     let applied_index = replica.reader.applied_index();
-    ClusterStatus {
+    let base = ClusterStatus {
         node_id: metrics.id,
         cluster_id: metadata.cluster_id(),
         cluster_version: replica.reader.cluster_version().ok(),
@@ -124,7 +81,7 @@ pub(super) fn status(
             .and_then(|upgrade| upgrade.pending(replica.reader().clock().now_ms()))
             .map(Box::new),
         state,
-        detail,
+        detail: String::new(),
         role: observe::role(&metrics),
         term: metrics.current_term,
         leader: metrics.current_leader,
@@ -139,7 +96,64 @@ pub(super) fn status(
         purged_index: metrics.purged.as_ref().map(|log_id| log_id.index()),
         disk: Some(disk),
         members: members(replica, views, &metrics),
+    };
+    Status::new(base, explanation)
+}
+
+/// Returns the node's state and its main cause: Raft's state, unless the node is outside its cluster.
+fn own_state(
+    replica: &Replica,
+    metrics: &Metrics,
+    metadata: &Metadata,
+    founding: Option<&BootstrapStatus>,
+) -> (NodeState, Explanation) {
+    let (mut state, mut explanation) = state(replica, metrics);
+    if state == NodeState::Stopping {
+        return (state, explanation);
     }
+    if replica.is_removed() {
+        state = NodeState::Removed;
+        explanation = Explanation::new(format!(
+            "node {} was removed from the cluster: stop it, and join the machine again with an empty data directory",
+            metrics.id
+        ));
+    } else if state == NodeState::WaitingForInit {
+        let how = || how_to_get_into_a_cluster(metrics.id, !metadata.peers().is_empty());
+        explanation.summary =
+            founding.map_or_else(|| format!("{}: {}", explanation.summary, how()), BootstrapStatus::message);
+    } else if replica.consensus.gate.stage().is_excluded() {
+        state = NodeState::NoLeader;
+    }
+    let findings = replica.findings.all();
+    let with_code = |code| findings.iter().find(|finding| finding.code == code);
+    if let Some(finding) = Finding::KEPT_OUT_CODES.into_iter().find_map(with_code) {
+        explanation = Explanation::new(&finding.message);
+        explanation.action = Some(finding.action.clone());
+        explanation.kept_out_by = Some(finding.code.clone());
+    }
+    (state, explanation)
+}
+
+/// Describes the membership changes that are in progress, and a recovery.
+fn membership_remarks(replica: &Replica, metrics: &Metrics, state: NodeState) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if matches!(state, NodeState::Serving | NodeState::NoLeader) {
+        remarks.extend(observe::describe_joint(observe::joint_voters(metrics)));
+    }
+    for (old, new) in replica.reader.departures().into_iter().flatten() {
+        let is_learner =
+            |new: &NodeId| metrics.membership_config.membership().non_write_voter_ids().any(|id| id == *new);
+        if let Some(new) = new.filter(is_learner) {
+            remarks.push(format!(
+                "node {new} replaces node {old} once it has caught up, unless you remove node {new}"
+            ));
+        }
+    }
+    remarks.extend(replica.findings.first_of(NODE_RECOVERED).map(|finding| finding.message));
+    if state == NodeState::Serving && awaits_vote(replica) {
+        remarks.push("it is not ready until it has been promoted to voter".to_owned());
+    }
+    remarks
 }
 
 /// Whether this node is due to become a voter, but that promotion is not committed yet. It is also true while
@@ -187,15 +201,14 @@ fn full(medium: &str, disk: &DiskStatus) -> String {
         _ => "refuses writes that add data: free some space, or delete keys and compact the history",
     };
     format!(
-        "; its {medium} is full ({} free, {} reserved), so it {advice}",
+        "its {medium} is full ({} free, {} reserved), so it {advice}",
         ByteSize(disk.free_bytes.unwrap_or(0)),
         ByteSize(disk.reserve_bytes.unwrap_or(0))
     )
 }
 
-fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
-    let timings = &replica.timings;
-    match observe::route(metrics, timings) {
+fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, Explanation) {
+    let (state, summary) = match observe::route(metrics, &replica.timings) {
         Route::Stopped(reason) => (NodeState::Stopping, format!("Raft has stopped: {reason}")),
         Route::NotInitialized => {
             (NodeState::WaitingForInit, format!("node {} belongs to no cluster yet", metrics.id))
@@ -204,10 +217,11 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
             NodeState::NoLeader,
             format!("node {} is the only voter, and is about to become the leader", metrics.id),
         ),
-        Route::NoLeader(reason) => (
-            NodeState::NoLeader,
-            format!("{reason}{CLAUSE_SEPARATOR}waiting for a majority of the voters to reach each other"),
-        ),
+        Route::NoLeader(reason) => {
+            let mut explanation = Explanation::new(reason);
+            explanation.remarks.push("waiting for a majority of the voters to reach each other".to_owned());
+            return (NodeState::NoLeader, explanation);
+        }
         Route::Local if !replica.is_recovered() => recovering(),
         Route::Local => {
             (NodeState::Serving, format!("node {} leads in term {}", metrics.id, metrics.current_term))
@@ -221,7 +235,8 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
             if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
         }
-    }
+    };
+    (state, Explanation::new(summary))
 }
 
 fn recovering() -> (NodeState, String) {

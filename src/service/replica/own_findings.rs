@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
-use aspen_model::Finding;
+use aspen_model::status::Finding;
 
 /// The code of the problem (finding) that this node reports after it has refused to reload its settings.
 /// `OwnFindings` also stores that finding under this name. It must stay stable.

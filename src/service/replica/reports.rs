@@ -14,7 +14,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeReport, NodeView, RollbackTerms, limits};
+use aspen_model::status::{MemberReport, MemberView};
+use aspen_model::{NodeId, RollbackTerms, limits};
 use aspen_raft::clock_offset::ClockOffset;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -38,7 +39,7 @@ pub const CLOCKS_WAIT_MS: u64 = 1_500;
 const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CLOCKS_WAIT_MS < limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 
 /// The outcome of asking a member for its report, with the offset of the member's clock if it has answered.
-pub type Answer = (NodeView, Option<ClockOffset>);
+pub type Answer = (MemberView, Option<ClockOffset>);
 
 /// The status reports that this node has received from the members since its start.
 pub struct Reports {
@@ -113,7 +114,7 @@ impl Row {
 }
 
 impl Reported {
-    fn of(report: &NodeReport) -> Self {
+    fn of(report: &MemberReport) -> Self {
         let vitals = report.vitals.as_ref();
         let declaration = vitals.and_then(|vitals| vitals.declaration.as_ref());
         Self {
@@ -140,7 +141,7 @@ impl Reports {
     /// Returns each member's status report, or the reason why there is none. A cached result is used if it
     /// was requested less than `max_age` ago. Otherwise, this asks the member again, and waits for the
     /// outcome.
-    pub async fn views(&self, max_age: Duration) -> Vec<NodeView> {
+    pub async fn views(&self, max_age: Duration) -> Vec<MemberView> {
         self.answers(max_age).await.into_iter().map(|(view, _)| view).collect()
     }
 
@@ -270,15 +271,8 @@ impl Reports {
         // Unfinished calls are recorded as failed, so that the reader does not mistake an old report for a
         // new one.
         for call in calls.iter().filter(|call| is_open(&self.rows.borrow(), call)) {
-            let reason = Some(format!("this node could not ask it within {POLLER_TIMEOUT_MS} ms"));
-            let view = NodeView {
-                node_id: call.node_id,
-                reachable: true,
-                unreachable_since_ms: None,
-                reason,
-                report: None,
-            };
-            self.note(*call, (view, None));
+            let reason = format!("this node could not ask it within {POLLER_TIMEOUT_MS} ms");
+            self.note(*call, (MemberView::without_report(call.node_id, None, reason), None));
         }
     }
 }

@@ -214,10 +214,6 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
-    debug_assert!(
-        !detail.ends_with(AuditRecord::UNRELATED_ID_ENDING),
-        "the new ID is related to the old one"
-    );
     let record =
         AuditRecord::begin(node_id, "owner of the data directory", AuditRecord::RECOVER, &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{NodeId, Severity};
 use futures::future::{BoxFuture, join_all};
 use iroh::{RelayUrl, Watcher};
 

@@ -2,7 +2,8 @@
 //! settings.
 
 use aspen_access::declared::Declared;
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::status::Finding;
+use aspen_model::{NodeId, Severity};
 use serde_json::{Value, json};
 
 use super::members::Others;

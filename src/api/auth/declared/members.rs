@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use aspen_model::{NodeId, NodeView, UsersReport};
+use aspen_model::status::MemberView;
+use aspen_model::{NodeId, UsersReport};
 use aspen_store::files::disk::{RealDisk, replace_public_file};
 use aspen_store::runtime;
 use serde::{Deserialize, Serialize};
@@ -46,9 +47,9 @@ impl Members {
 
     /// Updates the stored reports of the other members from `views`, the result of polling all members. If
     /// anything has changed, saves the reports to disk and returns true.
-    pub(super) async fn note(&mut self, own: NodeId, views: Vec<NodeView>) -> bool {
-        let other = |view: NodeView| {
-            let answer = view.report.map(|report| report.vitals?.declaration?.users);
+    pub(super) async fn note(&mut self, own: NodeId, views: Vec<MemberView>) -> bool {
+        let other = |view: MemberView| {
+            let answer = view.report.map(|report| report.vitals?.base.declaration?.users);
             (view.node_id, updated(self.others.get(&view.node_id), answer))
         };
         let others: Others = views.into_iter().filter(|view| view.node_id != own).map(other).collect();

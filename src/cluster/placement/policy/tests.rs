@@ -6,7 +6,7 @@ use crate::test_reports::{healthy, report, vitals};
 /// Voters with these priorities and IDs from 1, polled once a second by node 1.
 struct Cluster {
     policy: Policy,
-    views: Vec<NodeView>,
+    views: Vec<MemberView>,
     voters: Vec<NodeId>,
     now: Instant,
 }
@@ -77,7 +77,7 @@ fn an_older_version_has_the_default_priority() {
 
 #[test]
 fn an_unfit_voter_is_passed_over() {
-    let faults: [fn(&mut NodeView); 9] = [
+    let faults: [fn(&mut MemberView); 9] = [
         |view| view.report = None,
         |view| report(view).state = NodeState::Recovering,
         |view| report(view).term += 1,

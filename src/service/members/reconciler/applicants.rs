@@ -8,9 +8,8 @@ use aspen_membership::application::{ApplyCall, Decision};
 use aspen_membership::reconciler::step::Step;
 use aspen_membership::reconciler::verdict::{Dossier, Verdict, verdict};
 use aspen_membership::reconciler::view::{Seen, View};
-use aspen_model::{
-    Admission, ClusterError, ClusterVersion, Finding, Joiner, KvError, NodeId, PublicKey, limits,
-};
+use aspen_model::status::Finding;
+use aspen_model::{Admission, ClusterError, ClusterVersion, Joiner, KvError, NodeId, PublicKey, limits};
 use aspen_store::integrity::log_lineage::Relation;
 use tokio::time::Instant;
 

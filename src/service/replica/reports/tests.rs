@@ -1,7 +1,7 @@
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
-use aspen_model::{ClusterVersion, Declaration, NodeState, NodeVitals, Revision, Role};
+use aspen_model::{ClusterVersion, Declaration, NodeReport, NodeState, NodeVitals, Revision, Role};
 use futures::FutureExt;
 use tokio::time::advance;
 
@@ -24,14 +24,7 @@ fn scheduled(reports: &Reports) -> Vec<Call> {
 }
 
 fn fail(reports: &Reports, call: Call) {
-    let view = NodeView {
-        node_id: call.node_id,
-        reachable: false,
-        unreachable_since_ms: Some(1),
-        reason: None,
-        report: None,
-    };
-    reports.note(call, (view, None));
+    reports.note(call, (MemberView::without_report(call.node_id, Some(1), String::new()), None));
 }
 
 /// Answers as a machine that pins the cluster version.
@@ -70,13 +63,7 @@ fn answer(reports: &Reports, call: Call, name: &str) {
         client_urls: Vec::new(),
         vitals: Some(vitals),
     };
-    let view = NodeView {
-        node_id: call.node_id,
-        reachable: true,
-        unreachable_since_ms: None,
-        reason: None,
-        report: Some(report),
-    };
+    let view = MemberView::with_report(call.node_id, report.into());
     reports.note(call, (view, None));
 }
 

@@ -8,9 +8,10 @@ use aspen_membership::application::{Answer, ApplyCall, Decision};
 use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView};
 use aspen_membership::entry::{Found, JoinError};
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
+use aspen_model::status::{MemberReport, MemberView};
 use aspen_model::{
     ClusterError, ClusterId, Finding, Founding, JoinCall, JoinRefusal, NodeId, NodeInfo, NodeReport,
-    NodeView, NodeVitals, Peer, PublicKey, Severity, limits,
+    NodeVitals, Peer, PublicKey, Severity, limits,
 };
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::ForwardHandler;
@@ -43,11 +44,9 @@ impl Network {
             } else {
                 self.report(&own, call.node_id).await
             };
-            let (node_id, reachable) = (call.node_id, report.is_some());
-            reports.note(
-                call,
-                (NodeView { node_id, reachable, unreachable_since_ms: None, reason: None, report }, None),
-            );
+            let mut view = MemberView::without_report(call.node_id, None, String::new());
+            (view.reachable, view.reason, view.report) = (report.is_some(), None, report);
+            reports.note(call, (view, None));
         };
         loop {
             tokio::select! {
@@ -58,7 +57,7 @@ impl Network {
         }
     }
 
-    async fn report(&self, own: &Station, member: NodeId) -> Option<NodeReport> {
+    async fn report(&self, own: &Station, member: NodeId) -> Option<MemberReport> {
         let json =
             self.call((own.address, member, Lane::Control), "report", &(), REPORT_TIMEOUT, |handlers, ()| {
                 async move { serde_json::to_string(&report(&handlers)).expect("a report is JSON") }.boxed()
@@ -141,7 +140,7 @@ impl Handlers {
     }
 }
 
-fn report(Handlers { service, cluster, disk, reader, .. }: &Handlers) -> NodeReport {
+fn report(Handlers { service, cluster, disk, reader, .. }: &Handlers) -> MemberReport {
     let no_space = |_| Finding::new(Severity::Warning, NO_DISK_SPACE, "its disk lacks space", "add space");
     let vitals = NodeVitals {
         leader_priority: 0,
@@ -154,7 +153,7 @@ fn report(Handlers { service, cluster, disk, reader, .. }: &Handlers) -> NodeRep
         declaration: Some(service.replica.declarations.own()),
         findings: disk.refusal(Instant::now()).map(no_space).into_iter().collect(),
     };
-    NodeReport { vitals: Some(vitals), ..doctor::report_of(cluster.status()) }
+    NodeReport { vitals: Some(vitals), ..doctor::report_of(cluster.status().base) }.into()
 }
 
 fn serve_application(

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_membership::entry::Ticket;
-use aspen_model::{ClusterVersion, Finding, MembershipChange, NodeId, PublicKey, SecretHash};
+use aspen_model::status::Finding;
+use aspen_model::{ClusterVersion, MembershipChange, NodeId, PublicKey, SecretHash};
 use aspen_raft::backend::ClusterController;
 use madsim::rand::random;
 use madsim::time::sleep;

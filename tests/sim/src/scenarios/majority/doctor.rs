@@ -1,6 +1,7 @@
 //! The diagnosis of `aspen doctor` for a simulated cluster whose links all work.
 
-use aspen_model::{ClusterStatus, NodeId, NodeReport, NodeView, PathType, PeerPath};
+use aspen_model::status::MemberView;
+use aspen_model::{ClusterStatus, NodeId, NodeReport, PathType, PeerPath};
 use aspen_raft::backend::ClusterController;
 use aspen_service::doctor::diagnose;
 
@@ -17,12 +18,12 @@ pub(super) fn calls_safe(cluster: &Cluster) -> bool {
     let asked = chance::one_of(&voters);
     let status = asked.status();
     let members = status.members.iter().filter_map(|member| controller(member.node_id));
-    let answers: Vec<_> = members.map(|member| (view(member.status()), None)).collect();
+    let answers: Vec<_> = members.map(|member| (view(member.status().base), None)).collect();
     diagnose(status.node_id, &status.members, &asked.joint_voters(), &answers, &[].into(), &[].into())
         .is_fault_tolerant
 }
 
-fn view(status: ClusterStatus) -> NodeView {
+fn view(status: ClusterStatus) -> MemberView {
     let path = |node_id| PeerPath {
         node_id,
         path_type: Some(PathType::Direct),
@@ -33,5 +34,5 @@ fn view(status: ClusterStatus) -> NodeView {
     let (node_id, peers) =
         (status.node_id, status.members.iter().map(|member| path(member.node_id)).collect());
     let report = NodeReport { peers, ..aspen_service::doctor::report_of(status) };
-    NodeView { node_id, reachable: true, unreachable_since_ms: None, reason: None, report: Some(report) }
+    MemberView::with_report(node_id, report.into())
 }
