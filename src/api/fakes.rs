@@ -16,6 +16,7 @@ use aspen_model::{
     SecretHash, TicketId, WriteReply, reply,
 };
 use aspen_raft::backend::{BackupStream, ClusterController, KeyValueStore, NodeAgents};
+use aspen_store::mvcc::logged::LoggedRequest;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -111,9 +112,9 @@ impl FakeStore {
 
 #[async_trait]
 impl KeyValueStore for FakeStore {
-    async fn write(&self, request: Request) -> Result<WriteReply, KvError> {
+    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError> {
         self.begin().await;
-        (self.on_write)(request).map(WriteReply::from)
+        (self.on_write)(logged.request).map(WriteReply::from)
     }
 
     async fn read(&self, _: RangeRequest) -> Result<ReadReply, KvError> {

@@ -4,9 +4,10 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use aspen_model::{BackupOrigin, KvError, RangeRequest, ReadReply, Request, WriteReply};
+use aspen_model::{BackupOrigin, KvError, RangeRequest, ReadReply, WriteReply};
 use aspen_raft::backend::{BackupStream, KeyValueStore};
 use aspen_raft::fuzz::{self, Seeds};
+use aspen_store::mvcc::logged::LoggedRequest;
 use async_trait::async_trait;
 use axum::Router;
 use hyper::server::conn::http1;
@@ -27,8 +28,8 @@ struct FreshStore;
 
 #[async_trait]
 impl KeyValueStore for FreshStore {
-    async fn write(&self, request: Request) -> Result<WriteReply, KvError> {
-        fuzz::write(request).map(WriteReply::from)
+    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError> {
+        fuzz::write(logged.request).map(WriteReply::from)
     }
 
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {

@@ -13,10 +13,10 @@ use aspen_model::reply::Outcome as ReplyOutcome;
 use aspen_model::request::Op;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    BackupOrigin, KvError, RangeRequest, RangeResponse, ReadReply, Reply, Request, Revision, Session,
-    Staleness, TxnRequest, TxnResponse, WriteReply, limits,
+    BackupOrigin, KvError, RangeRequest, RangeResponse, ReadReply, Reply, Revision, Session, Staleness,
+    TxnRequest, TxnResponse, WriteReply, limits,
 };
-use aspen_raft::backend::{BackupStream, KeyValueStore};
+use aspen_raft::backend::{BackupStream, KeyValueStore, LoggedRequest};
 use aspen_service::read::reply_memory::ReplyMemory;
 use async_trait::async_trait;
 use prost::Message;
@@ -224,7 +224,8 @@ fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
 
 #[async_trait]
 impl KeyValueStore for HiqliteStore {
-    async fn write(&self, request: Request) -> Result<WriteReply, KvError> {
+    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError> {
+        let request = logged.request;
         request.validate()?;
         request.ensure_within_first_version()?;
         let txn = match request.op() {

@@ -9,9 +9,10 @@ use aspen_model::json::{FinalizedForm, TopForm, TopReplyForm};
 use aspen_model::status::{AgentReply, Diagnosis, MemberView, Status};
 use aspen_model::{
     AgentError, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, KvError,
-    MembershipChange, MembershipChanged, NodeId, OutstandingTicket, Peer, RangeRequest, ReadReply, Request,
+    MembershipChange, MembershipChanged, NodeId, OutstandingTicket, Peer, RangeRequest, ReadReply,
     SecretHash, TicketId, WriteReply,
 };
+pub use aspen_store::mvcc::logged::LoggedRequest;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -119,7 +120,7 @@ pub trait KeyValueStore: Send + Sync + 'static {
     ///
     /// [`KvError`]. After [`KvError::OutcomeUnknown`], [`KvError::Stopping`] or [`KvError::Storage`], it is
     /// unknown whether the write took effect. No other error leaves that open.
-    async fn write(&self, request: Request) -> Result<WriteReply, KvError>;
+    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError>;
 
     /// Reads a range.
     ///

@@ -93,14 +93,14 @@ impl ForwardedRequests {
             return Err(refusal(KvError::RequestTooLarge { bytes, max_bytes }.to_string()));
         }
         let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
-        let (request, trailer) = (&logged.request, logged.trailer);
+        let (request, trailer) = (&logged.request, &logged.trailer);
         // Refuse a request that already has a timestamp, or the random salt that goes with one. The leader
         // appends these fields itself, and no member could decode an entry that has them twice.
         if trailer.proposed_at_ms != 0 || trailer.salt != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
         let checked = match trailer.original_bytes {
-            0 => request.validate(),
+            0 => logged.validate(),
             // Decompress the request to validate it. The decompressed copy can be far larger than the
             // message, so it is dropped before any wait.
             _ => compression::expand(logged.clone()).map_err(|error| refusal(error.to_string()))?.validate(),

@@ -19,6 +19,7 @@ use aspen_raft::backend::{BackupStream, KeyValueStore};
 use aspen_raft::consensus::observe;
 use aspen_raft::forward::read_messages::SentQuery;
 use aspen_store::copies::etcd_snapshot::Export;
+use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
 use futures::TryFutureExt;
@@ -134,21 +135,22 @@ impl KvService {
     /// # Panics
     ///
     /// If the request is of another kind.
-    pub async fn change_keys(&self, mut request: Request) -> Result<Answer, KvError> {
-        self.check(&request)?;
+    pub async fn change_keys(&self, mut logged: LoggedRequest) -> Result<Answer, KvError> {
+        self.check(&logged)?;
+        let request = &mut logged.request;
         request.ensure_distinct_keys()?;
-        if let Some(txn) = as_read(&mut request) {
+        if let Some(txn) = as_read(request) {
             return Box::pin(self.read_txn(std::mem::take(txn))).await;
         }
         let is_plain_put = matches!(request.op(), Op::Put(put) if !put.prev_kv && !put.ignore_value);
         request.may_defer_keys = !is_plain_put && self.replica.cluster_version()? >= ClusterVersion::SECOND;
         let effect = Effect::Applied(Instant::now());
-        let until = deadline_of(&request);
-        let (index, WriteReply { reply, share }) = match self.write_logged(&mut request).await {
+        let until = deadline_of(request);
+        let (index, WriteReply { reply, share }) = match self.write_logged(&mut logged).await {
             Ok(written) => written,
-            Err(error) => return Err(self.blame_version(error, &request)),
+            Err(error) => return Err(self.blame_version(error, &logged.request)),
         };
-        let (op, response) = match (request.op, reply.outcome) {
+        let (op, response) = match (logged.request.op, reply.outcome) {
             (Some(Op::Put(op)), Some(Outcome::Put(put))) => {
                 (OneOf::RequestPut(op), Response::ResponsePut(put))
             }
@@ -194,9 +196,9 @@ impl KvService {
         }
     }
 
-    fn check(&self, request: &Request) -> Result<(), KvError> {
-        request.ensure_within(&self.replica.limits)?;
-        request.validate()
+    fn check(&self, logged: &LoggedRequest) -> Result<(), KvError> {
+        logged.request.ensure_within(&self.replica.limits)?;
+        logged.validate()
     }
 
     /// Answers a transaction that only reads.
@@ -211,11 +213,11 @@ impl KvService {
 
     /// Writes a validated request through the log, and reserves memory for its reply. Returns its log index
     /// and reply.
-    async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
+    async fn write_logged(&self, logged: &mut LoggedRequest) -> Result<(u64, WriteReply), KvError> {
         let replies = &self.replies;
-        let reserved = replies.reserve_for_write(request).await?;
-        let until = deadline_of(request);
-        let (index, reply) = self.state.run_at_index(request, until).await?;
+        let reserved = replies.reserve_for_write(&logged.request).await?;
+        let until = deadline_of(&logged.request);
+        let (index, reply) = self.state.run_at_index(logged, until).await?;
         let bytes = prost::Message::encoded_len(&reply);
         let reserved = match reserved {
             _ if bytes <= UNCOUNTED_MAX_BYTES => None,
@@ -372,12 +374,13 @@ fn reply_of_txn(Answer { revision, response, share, .. }: Answer) -> WriteReply 
 
 #[async_trait]
 impl KeyValueStore for KvService {
-    async fn write(&self, mut request: Request) -> Result<WriteReply, KvError> {
-        self.check(&request)?;
-        request.cuts_ranges = matches!(request.op(), Op::Txn(_))
+    async fn write(&self, mut logged: LoggedRequest) -> Result<WriteReply, KvError> {
+        self.check(&logged)?;
+        let request = &mut logged.request;
+        request.cuts_ranges = matches!(request.op, Some(Op::Txn(_)))
             && request.reads()
             && self.replica.cluster_version()? >= ClusterVersion::SECOND;
-        if let Some(txn) = as_read(&mut request) {
+        if let Some(txn) = as_read(request) {
             let answer = Box::pin(self.read_txn(txn.clone())).await?;
             match Box::pin(answer.into_whole()).await {
                 // A range is too large for the reply. Fall through and run the transaction as a write through
@@ -386,8 +389,8 @@ impl KeyValueStore for KvService {
                 whole => return whole.map(reply_of_txn),
             }
         }
-        let (_, written) = self.write_logged(&mut request).await?;
-        if matches!(request.op(), Op::Compaction(compaction) if compaction.physical) {
+        let (_, written) = self.write_logged(&mut logged).await?;
+        if matches!(&logged.request.op, Some(Op::Compaction(compaction)) if compaction.physical) {
             compactor::await_purge(&self.state).await;
         }
         Ok(written)

@@ -107,7 +107,7 @@ impl Leader {
         grant: Option<OwnedRwLockReadGuard<()>>,
     ) -> Option<ClientWriteResult<TypeConfig>> {
         let carried = self.timestamps.due(&self.replica.reader);
-        if let Some(noop) = carried.and_then(|time| timestamps::stamp(&mut proposal, time)) {
+        if let Some(noop) = carried.as_ref().and_then(|time| timestamps::stamp(&mut proposal, time)) {
             self.proposals.write_unanswered(noop).await?;
         }
         let written = self.proposals.write(proposal, grant).await;

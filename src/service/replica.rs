@@ -286,7 +286,7 @@ impl Replica {
     /// stays unset for kinds of requests that the rules do not affect.
     pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
         let do_matter =
-            !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
+            !matches!(request.op, Some(Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_)));
         request.follows_version_2 = do_matter
             && (self.cluster_version()? >= ClusterVersion::SECOND
                 || request.needs() >= ClusterVersion::SECOND);

@@ -16,12 +16,12 @@
 //!   operations together.
 
 use aspen_model::request::Op;
-use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply};
+use aspen_model::{AuthError, CompactionResponse, KvError, Reply, reply};
 
 use self::lease_clock::LeaseChange;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
-use crate::mvcc::logged::{LoggedRequest, Trailer};
+use crate::mvcc::logged::{LoggedRequest, Operation, Trailer};
 use crate::mvcc::sessions::Answer;
 use crate::mvcc::tables::{Savepoint, TableWriter};
 use crate::mvcc::{audit, times};
@@ -132,14 +132,15 @@ impl<'t> Applier<'t> {
             times::advance(self.tables, self.head.revisions, proposed_at_ms)?;
         }
         self.original_bytes = original_bytes;
-        let applied = self.apply(&logged.request);
+        let applied = self.apply(logged);
         self.original_bytes = 0;
         applied
     }
 
     /// Applies a request. The inner result, `Answer`, is the reply or refusal for the client, and is the same
     /// on every replica. An outer error means that the tables could not be read or changed.
-    pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
+    fn apply(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
+        let request = &logged.request;
         let auth = self.head.auth;
         let checks_permissions = auth.is_enabled || request.is_of_client;
         if checks_permissions && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
@@ -149,8 +150,8 @@ impl<'t> Applier<'t> {
             audit::add(self.tables, record)?;
         }
         match &request.session {
-            None => self.run(request),
-            Some(session) => self.run_once(session, request),
+            None => self.run(logged),
+            Some(session) => self.run_once(session, logged),
         }
     }
 
@@ -161,14 +162,18 @@ impl<'t> Applier<'t> {
         (self.head, self.leases)
     }
 
-    fn run(&mut self, request: &Request) -> Result<Answer, StateError> {
+    fn run(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
+        let request = &logged.request;
         #[cfg(feature = "next-version")]
-        if request.runs_twice
-            && let Err(refused) = self.run(&Request { runs_twice: false, ..request.clone() })?
-        {
-            return Ok(Err(refused));
+        if request.runs_twice {
+            let mut once = logged.clone();
+            once.request.runs_twice = false;
+            if let Err(refused) = self.run(&once)? {
+                return Ok(Err(refused));
+            }
         }
-        let done = match request.op() {
+        let Operation::Released(op) = logged.operation();
+        let done = match op {
             Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) => self.write(request),
             Op::Compaction(compaction) => match request.follows_version_2 {
                 true => self.compact_and_rewind(compaction.revision.into()),

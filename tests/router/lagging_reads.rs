@@ -40,9 +40,9 @@ async fn lagging(storage: Storage) -> (AspenRouter, Services, Services, Gate) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
     let (leader, member) = (router.serve(1).await, router.serve(3).await);
-    member.kv.write(Request::put("a", "old")).await.unwrap();
+    member.kv.write(Request::put("a", "old").into()).await.unwrap();
     let gate = router.hold(3, RpcKind::Append);
-    leader.kv.write(Request::put("a", "new")).await.unwrap();
+    leader.kv.write(Request::put("a", "new").into()).await.unwrap();
     (router, leader, member, gate)
 }
 
@@ -50,7 +50,7 @@ async fn lagging(storage: Storage) -> (AspenRouter, Services, Services, Gate) {
 async fn fill(leader: &Services) -> RangeRequest {
     for number in (0..KEYS).map(|number| number * 7 % KEYS) {
         let value = Bytes::from(format!("{number:02}").repeat(50_000 + 5_000 * number));
-        leader.kv.write(Request::put(format!("k{number:02}"), value)).await.unwrap();
+        leader.kv.write(Request::put(format!("k{number:02}"), value).into()).await.unwrap();
     }
     KeyRange::prefix("k").into()
 }
@@ -77,7 +77,7 @@ async fn lagging_member_gives_the_answers_of_the_leader(storage: Storage) {
             let range = whole(service.kv.range(request.clone()).await.unwrap()).await.unwrap();
             let page = service.kv.read(request.clone()).await.unwrap();
             let txn = Request::all(vec![RangeRequest::get("a").into(), request.clone().into()]);
-            (range, page, service.kv.write(txn).await.unwrap().reply)
+            (range, page, service.kv.write(txn.into()).await.unwrap().reply)
         };
         assert!(answers(&member).await == answers(&leader).await, "{request:?}");
     }
@@ -89,8 +89,8 @@ async fn lagging_member_gives_the_answers_of_the_leader(storage: Storage) {
 async fn long_reply_is_of_one_revision_whatever_is_compacted(storage: Storage) {
     let (_router, leader, member, _gate) = lagging(storage).await;
     let answer = member.kv.range(fill(&leader).await).await.unwrap();
-    let deleted = leader.kv.write(Request::delete(KeyRange::prefix("k"))).await.unwrap();
-    leader.kv.write(Request::compact(deleted.reply.revision.into())).await.unwrap();
+    let deleted = leader.kv.write(Request::delete(KeyRange::prefix("k")).into()).await.unwrap();
+    leader.kv.write(Request::compact(deleted.reply.revision.into()).into()).await.unwrap();
     assert_eq!(whole(answer).await.unwrap().kvs.len(), KEYS);
 }
 
@@ -112,7 +112,7 @@ async fn member_that_is_known_to_lag_waits_for_nothing(storage: Storage) {
     let (_router, _leader, member, _gate) = lagging(storage).await;
     assert_eq!(value(&member, false).await.unwrap(), "new");
     let began = Instant::now();
-    member.kv.write(Request::put("a", "newer")).await.unwrap();
+    member.kv.write(Request::put("a", "newer").into()).await.unwrap();
     assert_eq!(value(&member, false).await.unwrap(), "newer");
     assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
 }
@@ -248,7 +248,7 @@ async fn deposed_leader_answers_no_read_of_a_lagging_member(storage: Storage) {
     router.new_cluster(&[1, 2, 3, 4, 5], &[]).await;
     let (leader, member) = (router.serve(1).await, router.serve(5).await);
     let _gate = router.hold(5, RpcKind::Append);
-    leader.kv.write(Request::put("a", "new")).await.unwrap();
+    leader.kv.write(Request::put("a", "new").into()).await.unwrap();
     assert_eq!(value(&member, false).await.unwrap(), "new");
     (2..=4).for_each(|id| router.isolate(id));
     let began = Instant::now();

@@ -37,7 +37,7 @@ async fn with_overdue_leases(storage: Storage, count: i64) -> (AspenRouter, Serv
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2], &[]).await;
     let leader = router.serve(1).await;
-    try_join_all((1..=count).map(|id| leader.kv.write(grant(id)))).await.unwrap();
+    try_join_all((1..=count).map(|id| leader.kv.write(grant(id).into()))).await.unwrap();
     let idle_ms = (1..=count).map(|id| (id, u64::from(TTL_S) * 1_000)).collect();
     let applied_index = router.wait_applied_own(1).await;
     router.reader(1).leases().learn(&IdleLeases { applied_index, idle_ms });
@@ -65,7 +65,7 @@ async fn queued_expiry_spares_a_new_lease_with_the_same_id(storage: Storage) {
     router.delay(1, 2, 10..=10);
     let _expiry = start_expiry(&leader);
     await_found_expired(&router, 599).await;
-    try_join_all([revoke(599), grant(599)].map(|request| leader.kv.write(request))).await.unwrap();
+    try_join_all([revoke(599), grant(599)].map(|request| leader.kv.write(request.into()))).await.unwrap();
     await_revoked(&router, 1).await;
     assert_eq!(leader.leases.list().await.unwrap(), [599]);
 }
@@ -74,7 +74,7 @@ async fn expiry_spares_a_grant_in_the_log_whose_client_has_gone(storage: Storage
     let (router, leader) = with_overdue_leases(storage, 2).await;
     let gate = router.hold(2, RpcKind::Append);
     for request in [revoke(1), grant(1)] {
-        tokio::time::timeout(Duration::from_millis(20), leader.kv.write(request)).await.unwrap_err();
+        tokio::time::timeout(Duration::from_millis(20), leader.kv.write(request.into())).await.unwrap_err();
     }
     let _expiry = start_expiry(&leader);
     await_found_expired(&router, 1).await;
@@ -86,7 +86,7 @@ async fn expiry_spares_a_grant_in_the_log_whose_client_has_gone(storage: Storage
 async fn lease_expires_while_clients_keep_asking_for_its_id(storage: Storage) {
     let (router, leader) = with_overdue_leases(storage, 1).await;
     router.delay(1, 2, 5..=20);
-    let is_granted = async |_: &AspenRouter| leader.kv.write(grant(1)).await.is_ok();
+    let is_granted = async |_: &AspenRouter| leader.kv.write(grant(1).into()).await.is_ok();
     let clients = (0..8).map(|_| Box::pin(router.eventually_async("the ID is free again", &is_granted)));
     let _expiry = start_expiry(&leader);
     futures::future::select_all(clients).await;
@@ -98,12 +98,12 @@ async fn leader_finishes_a_revocation_that_leaves_keys(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1], &[]).await;
     let leader = router.serve(1).await;
-    leader.kv.write(grant(1)).await.unwrap();
+    leader.kv.write(grant(1).into()).await.unwrap();
     for batch in 0..=limits::DELETE_MAX_KEYS / 100 {
         let put = |number| PutRequest { lease: 1, ..PutRequest::new(format!("{batch}/{number}"), "") }.into();
-        leader.kv.write(Request::all((0..100).map(put).collect())).await.unwrap();
+        leader.kv.write(Request::all((0..100).map(put).collect()).into()).await.unwrap();
     }
-    let first = leader.kv.write(revoke(1)).await.unwrap().reply;
+    let first = leader.kv.write(revoke(1).into()).await.unwrap().reply;
     assert_eq!(first.outcome, Some(Outcome::LeaseRevoke(LeaseRevocation { more: true })));
     let _expiry = start_expiry(&leader);
     let ended_at = leader.leases.await_end(1, first.revision.into()).await.unwrap();

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::request::Op;
-use aspen_model::{AuthError, KvError, Request, limits};
+use aspen_model::{AuthError, KvError, limits};
 use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
 use aspen_service::Services;
 use aspen_service::routing::abandoned::finish_abandoned;
@@ -31,6 +31,7 @@ use self::sizing::{Sample, Sizing, WRITE_WINDOW_MIN_BYTES};
 use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
+use aspen_store::mvcc::logged::LoggedRequest;
 
 /// Interval at which a waiting write checks whether this node has a leader. It is long because thousands of
 /// writes may be waiting.
@@ -110,25 +111,26 @@ impl Window {
     }
 }
 
-/// Calls `write` with `request`, after waiting until the request fits within the limit on write bytes in
+/// Calls `write` with `logged`, after waiting until the request fits within the limit on write bytes in
 /// flight. Waiting connections take turns. A read-only transaction without a session does not wait.
 pub(crate) async fn write_in_turn<T: Send + 'static, F>(
     shared: &Arc<Shared>,
     sender: &Credentials,
-    request: Request,
-    write: impl FnOnce(Request) -> F + Send + 'static,
+    logged: LoggedRequest,
+    write: impl FnOnce(LoggedRequest) -> F + Send + 'static,
 ) -> Result<T, KvError>
 where
     F: Future<Output = Result<T, KvError>> + Send + 'static,
 {
+    let request = &logged.request;
     let is_read = request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
-    let Some(service) = shared.api.service.as_ref().filter(|_| !is_read) else { return write(request).await };
+    let Some(service) = shared.api.service.as_ref().filter(|_| !is_read) else { return write(logged).await };
     let bytes = request.encoded_len();
     let window = shared.writes.of(bytes);
     window.adjust(|sizing| sizing.expire(Instant::now()));
     let permit = match window.queue.try_acquire(bytes) {
         Some(_permit) if bytes <= SMALL_WRITE_MAX_BYTES => {
-            return window.measure(bytes, || write(request)).await;
+            return window.measure(bytes, || write(logged)).await;
         }
         Some(permit) => permit,
         None => {
@@ -138,7 +140,7 @@ where
     let owner = shared.clone();
     let rest = async move {
         let _permit = permit;
-        owner.writes.of(bytes).measure(bytes, || write(request)).await
+        owner.writes.of(bytes).measure(bytes, || write(logged)).await
     };
     let mut in_flight = InFlight { shared, service, rest: None };
     let written = in_flight.rest.insert(rest.boxed()).await;

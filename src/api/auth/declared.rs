@@ -210,7 +210,7 @@ impl Rounds {
             audit: Some(Box::new(record.clone())),
             ..Request::new(Op::Auth(AuthChange::new(change)))
         };
-        self.api.kv.write(request).await?;
+        self.api.kv.write(request.into()).await?;
         audit::log(&record);
         Ok(())
     }

@@ -19,6 +19,7 @@ use aspen_model::{
     AuthError, Client, KeyRange, KeyValue, KvError, PutRequest, Reply, Request, TxnRequest, TxnResponse,
 };
 use aspen_store::mvcc::auth::{Access, AuthView, covers};
+use aspen_store::mvcc::logged::LoggedRequest;
 use futures::future::try_join_all;
 
 use super::authenticate::{Caller, Who};
@@ -41,11 +42,13 @@ impl Caller {
     /// Adds to a write the auth revision (the version of users and roles) at which the caller was identified.
     /// The write is then refused if permissions change before it is applied. A write with the node's token
     /// gets no revision, unless it came through a client's tunnel.
-    pub(crate) fn stamp(&self, request: Request) -> Request {
+    pub(crate) fn stamp(&self, write: impl Into<LoggedRequest>) -> LoggedRequest {
+        let mut logged = write.into();
         let is_of_client = self.clients().next().is_some();
-        let auth_revision =
+        logged.request.is_of_client = is_of_client;
+        logged.request.auth_revision =
             (is_of_client || !matches!(self.who, Who::Operator)).then_some(self.auth_revision);
-        Request { auth_revision, is_of_client, ..request }
+        logged
     }
 
     /// Refuses a caller who is `Who::Nobody`, for example because of a missing or invalid token. All other

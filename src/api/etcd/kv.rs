@@ -18,11 +18,11 @@ impl Etcd {
     /// Checks the caller's permissions, runs the write `op`, and returns its whole reply. Use it only for
     /// writes whose reply is short.
     pub(super) async fn write(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Reply, Refusal> {
-        let request = caller.stamp(Request::new(op));
-        self.ensure_allowed(caller, &request).await?;
+        let logged = caller.stamp(Request::new(op));
+        self.ensure_allowed(caller, &logged.request).await?;
         let service = self.service()?;
         let timer = self.api.load.puts.begin();
-        Ok(timer.end(service.kv.write(request).await)?.reply)
+        Ok(timer.end(service.kv.write(logged).await)?.reply)
     }
 
     /// Checks the caller's permissions, and reads a short range into memory.
@@ -56,14 +56,14 @@ impl Etcd {
     }
 
     async fn change_keys(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Answer, Refusal> {
-        let request = caller.stamp(Request::new(op));
-        self.ensure_allowed(caller, &request).await?;
-        let only_reads = matches!(&request.op, Some(request::Op::Txn(txn)) if txn.only_reads());
+        let logged = caller.stamp(Request::new(op));
+        self.ensure_allowed(caller, &logged.request).await?;
+        let only_reads = matches!(&logged.request.op, Some(request::Op::Txn(txn)) if txn.only_reads());
         let meter = if only_reads { &self.api.load.gets } else { &self.api.load.puts };
         let kv = self.service()?.kv.clone();
         let timer = meter.begin();
-        let write = |request| async move { kv.change_keys(request).await };
-        let answer = timer.end(write_in_turn(&self.0, caller.credentials(), request, write).await)?;
+        let write = |logged| async move { kv.change_keys(logged).await };
+        let answer = timer.end(write_in_turn(&self.0, caller.credentials(), logged, write).await)?;
         // If permissions have changed since the check above, a write is refused when it is applied from the
         // log. A read-only transaction bypasses the log, so check for such a change here.
         if only_reads {

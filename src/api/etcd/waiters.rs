@@ -57,7 +57,7 @@ impl Drop for KeyCleanup {
             let Ok(service) = etcd.service() else { return };
             // Delete the key without a permission check, because the client may have lost its permissions
             // while it waited. Retrying is safe, because a second deletion changes nothing.
-            while service.kv.write(Request::new(leave.clone())).await.is_err() {
+            while service.kv.write(Request::new(leave.clone()).into()).await.is_err() {
                 tokio::select! {
                     () = etcd.api.stopping.cancelled() => return,
                     () = tokio::time::sleep(LEAVE_RETRY_INTERVAL) => {}

@@ -267,7 +267,7 @@ async fn run_step(
     // version 2. Members that support only version 1 cannot apply such rows, so the chunk must not enter
     // their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
-    let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
+    let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) }.into());
     let WriteReply { reply, .. } = match described {
         Some((action, detail)) => audit.run(action, &detail, written).await?,
         None => written.await?,

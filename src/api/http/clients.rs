@@ -98,7 +98,9 @@ pub(crate) async fn revoke(
 
 async fn change(shared: &Shared, audit: Audit, change: Change) -> Result<(), ApiError> {
     let (action, detail) = describe(&change);
-    audit.run(action, &detail, shared.api.kv.write(Request::new(Op::Auth(AuthChange::new(change))))).await?;
+    audit
+        .run(action, &detail, shared.api.kv.write(Request::new(Op::Auth(AuthChange::new(change))).into()))
+        .await?;
     Ok(())
 }
 

@@ -54,7 +54,7 @@ async fn run_write(
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
         let kv = etcd.api.kv.clone();
         let sender = caller.credentials();
-        let write = |request| async move { kv.write(request).await };
+        let write = |logged| async move { kv.write(logged).await };
         let written = match timer.end(write_in_turn(&etcd.0, sender, caller.stamp(request), write).await) {
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,

@@ -11,11 +11,12 @@ use aspen_model::duration::human;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::restore_step::Step;
-use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Request, RequestOp, limits};
+use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, RequestOp, limits};
 use aspen_raft::consensus::disk_reports::{self, UnhealthyDisks};
 use aspen_raft::consensus::observe::{self, Route};
 use aspen_store::apply::COPY_CEILING_BYTES;
 use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::mvcc::logged::{LoggedRequest, Operation};
 use aspen_store::runtime::{self, DECODE_IN_TASK_MAX_BYTES};
 use aspen_store::state::disk_space::{
     DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoSpace,
@@ -32,14 +33,14 @@ use crate::unreadable;
 /// library then retries the delete in smaller parts.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
-async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
+async fn decode(proposal: &Proposal) -> Result<LoggedRequest, KvError> {
     let decoded = if proposal.0.len() <= DECODE_IN_TASK_MAX_BYTES {
         decode_request(proposal)
     } else {
         let proposal = proposal.clone();
         runtime::blocking(move || decode_request(&proposal)).await.map_err(unreadable)?
     };
-    decoded.map(|logged| logged.request).map_err(|error| KvError::Storage { reason: error.to_string() })
+    decoded.map_err(|error| KvError::Storage { reason: error.to_string() })
 }
 
 /// Reserves disk space for the leader's proposals.
@@ -65,9 +66,9 @@ impl DiskAdmission {
         {
             return Ok(room);
         }
-        let request = decode(proposal).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+        let logged = decode(proposal).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let (growth, deleted) =
-            Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+            Box::pin(self.growth(&logged)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
         let reserved = match self.refuse_without_quorum(&unhealthy, growth, needed_bytes) {
             Ok(()) => {
@@ -76,8 +77,9 @@ impl DiskAdmission {
             }
             Err(refused) => Err(refused),
         };
-        let can_be_split =
-            request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
+        let can_be_split = logged.request.session.is_some()
+            && growth == Growth::Frees
+            && deleted > SMALL_DELETE_MAX_BYTES as u64;
         match reserved {
             // Report the delete as too large instead of reporting a full disk. The client library then
             // retries it in smaller parts, which can still free disk space.
@@ -173,8 +175,9 @@ impl DiskAdmission {
 
     /// Returns whether a request adds or frees data, and how many bytes it may write in addition to its own
     /// size. The additional bytes come from the keys that it deletes and the values that it copies.
-    async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
-        let (adds, lists) = match request.op() {
+    async fn growth(&self, logged: &LoggedRequest) -> Result<(Growth, u64), KvError> {
+        let Operation::Released(op) = logged.operation();
+        let (adds, lists) = match op {
             Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
                 return Ok((Growth::Frees, 0));
             }
@@ -194,8 +197,7 @@ impl DiskAdmission {
             Op::DeleteRange(delete) => (false, vec![vec![delete.range()]]),
             Op::Txn(txn) => (txn.puts(), vec![deleted(&txn.success), deleted(&txn.failure)]),
         };
-        let copies =
-            if let Op::Txn(txn) = request.op() { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
+        let copies = if let Op::Txn(txn) = op { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
         // Only one branch of a transaction runs, so count the branch that deletes more bytes.
         let mut most = 0;
         for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {

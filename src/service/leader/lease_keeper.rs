@@ -193,7 +193,7 @@ impl LeaseKeeper {
     async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedSpace), String> {
         self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
         let trailer = self.leader.timestamps.due(&self.replica.reader).unwrap_or_default();
-        let proposal = encode_with(&request, trailer).map_err(|error| error.to_string())?;
+        let proposal = encode_with(&request, &trailer).map_err(|error| error.to_string())?;
         let room = self.leader.disk_admission.reserve_space(&proposal).await;
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
     }

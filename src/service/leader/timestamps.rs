@@ -50,7 +50,7 @@ impl Timestamps {
 /// Appends the timestamp `time` to a proposal that has none, and returns `None`. A proposal larger than
 /// `COPIED_MAX_BYTES` is left unchanged instead. In that case the function returns a no-op proposal with the
 /// timestamp, which the caller must propose first.
-pub(super) fn stamp(proposal: &mut Proposal, time: Trailer) -> Option<Proposal> {
+pub(super) fn stamp(proposal: &mut Proposal, time: &Trailer) -> Option<Proposal> {
     let time = time.encode_to_vec();
     // Appending the encoded timestamp sets its fields in the request, because protobuf decodes concatenated
     // messages as one merged message.

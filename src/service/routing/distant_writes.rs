@@ -96,7 +96,7 @@ impl DistantWrites {
     pub(crate) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
         let Replica { raft, reader, .. } = &*self.replica;
         let is_eligible =
-            matches!(request.op(), Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_))
+            matches!(request.op, Some(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_)))
                 && self.round_trips().iter().min().is_some_and(|shortest| *shortest >= DISTANT_FROM)
                 && observe::with_metrics(raft, |metrics| {
                     metrics.state == openraft::ServerState::Follower

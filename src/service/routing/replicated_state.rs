@@ -9,7 +9,8 @@ use aspen_model::{ClusterError, ClusterVersion, KvError, Reply, Request, limits}
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::apply::awaited_writes::AwaitedWrite;
 use aspen_store::apply::compression::Values;
-use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::mvcc::encoding::encode_with;
+use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::types::Proposal;
 use tokio::time::Instant;
 
@@ -69,25 +70,26 @@ impl ReplicatedState {
     /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this
     /// node lags, it then waits up to `OWN_APPLY_TIMEOUT_MS` until this node has applied the write too. That
     /// way this node's reads and watches show what its clients have written.
-    pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
-        Ok(self.run_at_index(&mut request, until).await?.1)
+    pub(crate) async fn run(&self, request: Request, until: Instant) -> Result<Reply, KvError> {
+        Ok(self.run_at_index(&mut request.into(), until).await?.1)
     }
 
     /// Runs a write through the leader like [`Self::run`], and also returns the write's log index. It fills
-    /// in fields of `request`, such as the timestamp and the nonce. Afterwards `request` equals the logged
-    /// request, except that its values stay uncompressed.
+    /// in fields of `logged`, such as the timestamp and the nonce. Afterwards `logged` equals the request
+    /// that was proposed, except that its values stay uncompressed.
     pub(crate) async fn run_at_index(
         &self,
-        request: &mut Request,
+        logged: &mut LoggedRequest,
         until: Instant,
     ) -> Result<(u64, Reply), KvError> {
+        let request = &mut logged.request;
         let repeatable = request.session.is_some() || request.is_idempotent();
         request.accepted_at_ms = self.replica.reader.clock().now_ms();
         self.replica.choose_rules(request)?;
-        self.ensure_version(request.needs(), until).await?;
-        let awaited = self.router.distant_writes.register(request);
-        request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);
-        let proposed = ForwardRequest::Propose(self.encode(request).await?);
+        self.ensure_version(logged.needs(), until).await?;
+        let awaited = self.router.distant_writes.register(&logged.request);
+        logged.request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);
+        let proposed = ForwardRequest::Propose(self.encode(logged).await?);
         let answer = tokio::select! {
             biased;
             Some(written) = async { awaited?.applied().await } => {
@@ -114,8 +116,8 @@ impl ReplicatedState {
 
     /// Encodes a request for the log. Its values may be compressed, but only if compression is on and all
     /// members can read compressed values.
-    async fn encode(&self, request: &mut Request) -> Result<Proposal, KvError> {
-        let values = if self.replica.compresses_values { Values::of(request) } else { None };
+    async fn encode(&self, logged: &mut LoggedRequest) -> Result<Proposal, KvError> {
+        let values = if self.replica.compresses_values { Values::of(&mut logged.request) } else { None };
         let packed = match values {
             None => None,
             Some(_) if self.replica.cluster_version()? < ClusterVersion::FOURTH => None,
@@ -123,8 +125,8 @@ impl ReplicatedState {
             Some(values) => self.offload.run(async move { values.compress() }).await?,
         };
         match packed {
-            Some(packed) => packed.encode(request),
-            None => encode_request(request),
+            Some(packed) => packed.encode(logged),
+            None => encode_with(&logged.request, &logged.trailer),
         }
     }
 

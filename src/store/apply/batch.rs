@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aspen_model::request::Op;
+use aspen_model::restore_step::Step;
 use aspen_model::{ClusterVersion, Revision, admission};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::EntryPayload;
@@ -19,7 +20,7 @@ use crate::apply::lease_clock::LeaseChange;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Head};
 use crate::mvcc::lineage::{self, Fingerprint, Lineage};
-use crate::mvcc::logged::LoggedRequest;
+use crate::mvcc::logged::{LoggedRequest, Operation};
 use crate::mvcc::sessions::Answer;
 use crate::mvcc::tables::{TableWriter, Tables};
 use crate::mvcc::{admissions, encoding};
@@ -66,9 +67,9 @@ impl BatchEntry {
     pub(crate) fn may_change_access(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
-            BatchPayload::Request(logged) => match logged.request.op() {
-                Op::Restore(step) => matches!(step.step, Some(aspen_model::restore_step::Step::Commit(_))),
-                op => matches!(op, Op::Admission(_) | Op::Auth(_)),
+            BatchPayload::Request(logged) => match logged.operation() {
+                Operation::Released(Op::Restore(step)) => matches!(step.step, Some(Step::Commit(_))),
+                Operation::Released(op) => matches!(op, Op::Admission(_) | Op::Auth(_)),
             },
             BatchPayload::Legacy(_) | BatchPayload::Membership(_) => true,
         }
@@ -76,7 +77,7 @@ impl BatchEntry {
 
     fn raises_version(&self) -> bool {
         let BatchPayload::Request(LoggedRequest { request, .. }) = &self.payload else { return false };
-        matches!(request.op(), Op::Admission(admission) if matches!(admission.op, Some(admission::Op::RaiseVersion(_))))
+        matches!(&request.op, Some(Op::Admission(admission)) if matches!(admission.op, Some(admission::Op::RaiseVersion(_))))
     }
 }
 

@@ -25,7 +25,7 @@ use prost::Message;
 
 use crate::copies::backup::{BackupRow, is_old_chunk, rows_of};
 use crate::files::format::packed::{self, COMPRESSED_MIN_BYTES, ExpandError, Value};
-use crate::mvcc::encoding::{encode_request, encode_with};
+use crate::mvcc::encoding::encode_with;
 use crate::mvcc::error::DecodeRequestError;
 use crate::mvcc::logged::{LoggedRequest, Trailer};
 use crate::types::Proposal;
@@ -69,21 +69,24 @@ impl Values {
 pub struct PackedValues(Vec<Bytes>);
 
 impl PackedValues {
-    /// Encodes `request` for the log with these compressed values in place of its own, unless that would not
-    /// make it shorter. `request` must be the request that the values came from, and is left unchanged. The
+    /// Encodes `logged` for the log with these compressed values in place of its own, unless that would not
+    /// make it shorter. `logged` must be the request that the values came from, and is left unchanged. The
     /// cluster must have version 4 or later.
     ///
     /// # Errors
     /// [`KvError::RequestTooLarge`], if the request is too long before compression.
-    pub fn encode(mut self, request: &mut Request) -> Result<Proposal, KvError> {
+    pub fn encode(mut self, logged: &mut LoggedRequest) -> Result<Proposal, KvError> {
+        let LoggedRequest { request, trailer } = logged;
         let original_bytes = request.encoded_len();
+        let plain_bytes = original_bytes + trailer.encoded_len();
         self.swap(request);
-        let trailer = Trailer { original_bytes: original_bytes as u64, ..Trailer::default() };
-        let is_shorter = request.encoded_len() + trailer.encoded_len() < original_bytes;
+        trailer.original_bytes = original_bytes as u64;
+        let is_shorter = request.encoded_len() + trailer.encoded_len() < plain_bytes;
         let encoded =
-            (is_shorter && original_bytes <= limits::ENTRY_MAX_BYTES).then(|| encode_with(request, trailer));
+            (is_shorter && plain_bytes <= limits::ENTRY_MAX_BYTES).then(|| encode_with(request, trailer));
         self.swap(request);
-        encoded.unwrap_or_else(|| encode_request(request))
+        trailer.original_bytes = 0;
+        encoded.unwrap_or_else(|| encode_with(request, trailer))
     }
 
     fn swap(&mut self, request: &mut Request) {
@@ -95,10 +98,10 @@ impl PackedValues {
 /// Compresses and encodes a request in one step.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn encode_compressed(request: &Request) -> Result<Proposal, KvError> {
-    let mut request = request.clone();
-    match Values::of(&mut request).and_then(Values::compress) {
-        Some(packed) => packed.encode(&mut request),
-        None => encode_request(&request),
+    let mut logged = LoggedRequest::from(request.clone());
+    match Values::of(&mut logged.request).and_then(Values::compress) {
+        Some(packed) => packed.encode(&mut logged),
+        None => encode_with(&logged.request, &logged.trailer),
     }
 }
 
@@ -114,14 +117,15 @@ pub fn original_bytes(proposal: &Proposal) -> usize {
 /// # Errors
 /// If a value cannot be decompressed, or the result does not have the length that was recorded with the
 /// request.
-pub fn expand(LoggedRequest { mut request, trailer }: LoggedRequest) -> Result<Request, DecodeRequestError> {
-    let bytes = usize::try_from(trailer.original_bytes).unwrap_or(usize::MAX);
+pub fn expand(mut logged: LoggedRequest) -> Result<LoggedRequest, DecodeRequestError> {
+    let bytes = usize::try_from(mem::take(&mut logged.trailer.original_bytes)).unwrap_or(usize::MAX);
     if bytes == 0 {
-        return Ok(request);
+        return Ok(logged);
     }
-    let are_rows = has_rows(&request);
+    let request = &mut logged.request;
+    let are_rows = has_rows(request);
     let mut left = Ok(bytes.min(limits::ENTRY_MAX_BYTES));
-    visit(&mut request, &mut |field| {
+    visit(request, &mut |field| {
         let Ok(max_bytes) = left else { return };
         let expanded = if are_rows { expand_rows(field, max_bytes) } else { expand_value(field, max_bytes) };
         left = expanded.map(|expanded| {
@@ -130,7 +134,7 @@ pub fn expand(LoggedRequest { mut request, trailer }: LoggedRequest) -> Result<R
         });
     });
     let reason = match left {
-        Ok(_) if request.encoded_len() == bytes => return Ok(request),
+        Ok(_) if request.encoded_len() == bytes => return Ok(logged),
         Ok(_) => format!("it expands to {} bytes", request.encoded_len()),
         Err(error) => error.to_string(),
     };

@@ -27,11 +27,12 @@
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-use aspen_model::{KvError, Request, Revision, Session, limits};
+use aspen_model::{KvError, Revision, Session, limits};
 
 use super::Applier;
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
+use crate::mvcc::logged::LoggedRequest;
 use crate::mvcc::sessions::{Answer, SessionRow};
 use crate::mvcc::table::Table;
 
@@ -49,10 +50,14 @@ pub(crate) enum Seen {
 
 impl Applier<'_> {
     /// Applies a write, unless its session shows that the write was already applied or may have been.
-    pub(super) fn run_once(&mut self, session: &Session, request: &Request) -> Result<Answer, StateError> {
+    pub(super) fn run_once(
+        &mut self,
+        session: &Session,
+        logged: &LoggedRequest,
+    ) -> Result<Answer, StateError> {
         #[cfg(madsim)]
         if crate::testing::planted::has(crate::testing::planted::Bug::RetryAppliedTwice) {
-            return self.run(request);
+            return self.run(logged);
         }
         let id = &*session.id;
         match self.look_up(session)? {
@@ -66,7 +71,7 @@ impl Applier<'_> {
         }
         self.make_room()?;
         let revision_before = self.head.revisions.current;
-        let reply = self.run(request)?;
+        let reply = self.run(logged)?;
         self.store_session(id, session.sequence, revision_before, &reply);
         assert!(self.head.sessions.count <= limits::SESSIONS_MAX_COUNT, "the sessions are bounded");
         Ok(reply)

@@ -38,10 +38,7 @@ pub(crate) fn apply(tables: &mut TableWriter, request: &Request) -> Result<Reply
     apply_logged(tables, &request.clone().into())
 }
 
-pub(crate) fn apply_logged(
-    tables: &mut TableWriter,
-    logged: &crate::mvcc::logged::LoggedRequest,
-) -> Result<Reply, KvError> {
+pub(crate) fn apply_logged(tables: &mut TableWriter, logged: &LoggedRequest) -> Result<Reply, KvError> {
     let mut applier = Applier::begin(tables).unwrap();
     let reply = applier.apply_logged(logged).unwrap();
     applier.finish();
@@ -219,10 +216,13 @@ fn in_version_2_a_large_delete_is_one_revision_and_can_be_taken_back() {
     let mut tables = TableWriter::default();
     let total = limits::DELETE_MAX_KEYS + 1;
     let mut applier = Applier::begin(&mut tables).unwrap();
-    applier.apply(&Request::new(LeaseGrantRequest { ttl: 60, id: 7 })).unwrap().unwrap();
+    applier.apply(&Request::new(LeaseGrantRequest { ttl: 60, id: 7 }).into()).unwrap().unwrap();
     for number in 0..2 * total {
         let put = PutRequest::new(format!("{}{number:06}", ["k", "l"][number % 2]), "");
-        applier.apply(&Request::new(PutRequest { lease: [0, 7][number % 2], ..put })).unwrap().unwrap();
+        applier
+            .apply(&Request::new(PutRequest { lease: [0, 7][number % 2], ..put }).into())
+            .unwrap()
+            .unwrap();
     }
     applier.finish();
     let raised = |request| Request { follows_version_2: true, ..request };
@@ -245,7 +245,7 @@ fn delete_of_more_than_one_write_deletes_is_refused() {
     let total = limits::DELETE_MAX_KEYS + 1;
     let mut applier = Applier::begin(&mut tables).unwrap();
     for number in 0..total {
-        applier.apply(&put(&format!("k{number:06}"), "")).unwrap().unwrap();
+        applier.apply(&put(&format!("k{number:06}"), "").into()).unwrap().unwrap();
     }
     applier.finish();
     let error = apply(&mut tables, &Request::delete(prefix("k"))).unwrap_err();
@@ -379,7 +379,7 @@ fn compaction_takes_effect_at_once_and_is_cleared_up_in_steps() {
     let keys = COMPACT_STEP_MAX_RECORDS + 500;
     let mut applier = Applier::begin(&mut tables).unwrap();
     for number in 0..keys {
-        applier.apply(&put(&format!("k{number:06}"), "1")).unwrap().unwrap();
+        applier.apply(&put(&format!("k{number:06}"), "1").into()).unwrap().unwrap();
     }
     applier.finish();
     let before = keys as u64 + 1;

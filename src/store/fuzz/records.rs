@@ -64,7 +64,7 @@ pub fn records(input: &[u8]) -> bool {
 /// without a panic. Returns whether it could be decoded.
 pub fn request(proposal: &Proposal) -> bool {
     let Ok(logged) = decode_request(proposal) else { return false };
-    match encoding::encode_with(&logged.request, logged.trailer) {
+    match encoding::encode_with(&logged.request, &logged.trailer) {
         Ok(again) => assert_eq!(decode_request(&again).expect("it was encoded"), logged),
         // Refusing to encode an oversized request is not a bug, because such a request never reaches a Raft
         // log.

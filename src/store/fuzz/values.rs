@@ -14,7 +14,7 @@ pub fn compressed_value(input: &[u8]) -> bool {
     let long: Vec<u8> = input.iter().copied().cycle().take(input.len() + COMPRESSED_MIN_BYTES).collect();
     let put = Request::put("k", long);
     if let Ok(proposal) = encode_compressed(&put) {
-        assert_eq!(decode_request(&proposal).and_then(expand), Ok(put), "a value changes on its way");
+        assert_eq!(decode_request(&proposal).and_then(expand), Ok(put.into()), "a value changes on its way");
     }
     let Ok(value) = Value::unpack(input) else { return false };
     let Ok(original) = value.to_vec() else { return false };

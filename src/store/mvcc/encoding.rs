@@ -18,7 +18,7 @@ use prost::encoding::{DecodeContext, decode_key};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{DecodeRequestError, StateError};
-use super::logged::{LoggedRequest, TRAILER_FIELDS, Trailer};
+use super::logged::{LoggedRequest, Operation, TRAILER_FIELDS, Trailer};
 use super::table::Table;
 use super::tight::Tight;
 use crate::types::Proposal;
@@ -33,7 +33,7 @@ const ENCODES: &str = "a header has only types that postcard can encode";
 /// # Errors
 /// [`KvError::RequestTooLarge`].
 pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
-    encode_with(request, Trailer::default())
+    encode_with(request, &Trailer::default())
 }
 
 /// Encodes a request for the log, followed by its trailer: the fields that members add, such as the leader's
@@ -41,7 +41,7 @@ pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
 ///
 /// # Errors
 /// [`KvError::RequestTooLarge`].
-pub fn encode_with(request: &Request, trailer: Trailer) -> Result<Proposal, KvError> {
+pub fn encode_with(request: &Request, trailer: &Trailer) -> Result<Proposal, KvError> {
     let (bytes, max_bytes) = (request.encoded_len() + trailer.encoded_len(), limits::ENTRY_MAX_BYTES);
     if bytes > max_bytes {
         return Err(KvError::RequestTooLarge { bytes, max_bytes });
@@ -71,13 +71,19 @@ pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeReques
             request.merge_field(number, wire, &mut rest, DecodeContext::default()).map_err(malformed)?;
         }
     }
-    if request.encoded_len() + trailer.encoded_len() != bytes || !request.0.is_known() {
+    let has_known_fields = request.encoded_len() + trailer.encoded_len() == bytes;
+    let logged = LoggedRequest { request: request.0, trailer };
+    let is_known = match logged.known_operation() {
+        Some(Operation::Released(_)) => logged.request.is_known(),
+        None => false,
+    };
+    if !has_known_fields || !is_known {
         return Err(DecodeRequestError {
             bytes,
             reason: "it has fields or values that this version does not support".to_owned(),
         });
     }
-    Ok(LoggedRequest { request: request.0, trailer })
+    Ok(logged)
 }
 
 /// Identifies one change of a key by its revision, and by its number among the changes of that revision.
@@ -312,7 +318,7 @@ mod tests {
         let salt = [0x91, 2, 11, 0, 0, 0, 0, 0, 0, 0];
         let with =
             |first: [u8; 3], second: [u8; 3]| Proposal([&plain[..], &first, &second, &salt].concat().into());
-        assert_eq!(encode_with(&request, trailer).unwrap().0, with(time, length).0);
+        assert_eq!(encode_with(&request, &trailer).unwrap().0, with(time, length).0);
         assert_eq!(decode_request(&with(length, time)), Ok(LoggedRequest { request, trailer }));
         assert!(decode_request(&with(time, time)).is_err());
     }
@@ -378,6 +384,30 @@ mod tests {
         fn any_request_comes_back(requests in requests()) {
             for request in requests {
                 prop_assert_eq!(decode_request(&encode_request(&request).unwrap()).unwrap(), request.into());
+            }
+        }
+
+        /// Releases write the bytes of the public `Request`, and then the trailer's fields that are not zero.
+        #[test]
+        fn logged_request_has_the_bytes_that_releases_write(
+            requests in requests(),
+            numbers in prop::array::uniform3(prop_oneof![Just(0), any::<u64>()]),
+        ) {
+            let [proposed_at_ms, original_bytes, salt] = numbers;
+            for request in requests {
+                let mut released = request.encode_to_vec();
+                for (key, number) in [([0x80, 2], proposed_at_ms), ([0x88, 2], original_bytes)] {
+                    if number != 0 {
+                        released.extend(key);
+                        prost::encoding::encode_varint(number, &mut released);
+                    }
+                }
+                if salt != 0 {
+                    released.extend([0x91, 2].into_iter().chain(salt.to_le_bytes()));
+                }
+                let logged = LoggedRequest { request, trailer: Trailer { proposed_at_ms, original_bytes, salt } };
+                prop_assert_eq!(&encode_with(&logged.request, &logged.trailer).unwrap().0, &released);
+                prop_assert_eq!(decode_request(&Proposal(released.into())).unwrap(), logged);
             }
         }
 

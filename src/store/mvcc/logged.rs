@@ -1,17 +1,21 @@
-//! A request together with the extra fields that members add when they log it, such as the leader's time.
+//! The log's own request type, which carries a write from the API's handler through the service and the log
+//! to the state machine.
 //!
-//! Programs that use the client library construct [`Request`], so adding a field to that struct would break
-//! them. The extra fields are therefore encoded after the request, under protobuf field numbers that
-//! `Request` reserves.
+//! Programs that use the client library construct [`Request`], so it can get no new field and no new
+//! operation. Both go into the [`Trailer`], which is encoded after the request, under protobuf field numbers
+//! that `Request` reserves. An empty trailer has no bytes.
 
-use aspen_model::{ClusterVersion, Request};
+use std::ops::Range;
+
+use aspen_model::request::Op;
+use aspen_model::{ClusterVersion, KvError, Request};
 use prost::Message;
 
-/// The protobuf field numbers of [`Trailer`].
-pub(super) const TRAILER_FIELDS: [u32; 3] = [32, 33, 34];
+/// The protobuf field numbers that `Request` reserves for [`Trailer`].
+pub(super) const TRAILER_FIELDS: Range<u32> = 32..100;
 
 /// The fields that members append to a request in the log. They are stored on disk, and must stay stable.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub struct Trailer {
     /// When the leader proposed the request, in milliseconds since 1970 and with a precision of one second.
     /// New revisions are stamped with this time until a request carries a later time. Only the leader sets
@@ -31,7 +35,7 @@ pub struct Trailer {
     pub salt: u64,
 }
 
-/// A request decoded from the Raft log, with the extra fields that members appended to it.
+/// A write on its way to the Raft log, or decoded from it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoggedRequest {
     /// The request. If the trailer has `original_bytes`, each value begins with a tag that says whether it is
@@ -41,7 +45,39 @@ pub struct LoggedRequest {
     pub trailer: Trailer,
 }
 
+/// The kind of a write. Code that must decide something for each kind matches on this enum, so the compiler
+/// finds that code when a kind is added.
+#[derive(Clone, Copy, Debug)]
+pub enum Operation<'a> {
+    /// One of the operations that [`Request`] can hold. A write of any other kind has no `request.op`.
+    Released(&'a Op),
+}
+
 impl LoggedRequest {
+    /// Returns the write's operation, or `None` if it has none that this build knows.
+    pub(super) fn known_operation(&self) -> Option<Operation<'_>> {
+        self.request.op.as_ref().map(Operation::Released)
+    }
+
+    /// Returns the write's operation.
+    ///
+    /// # Panics
+    /// If it has none. Both [`Self::validate`] and the log's decoder refuse such a write.
+    pub fn operation(&self) -> Operation<'_> {
+        self.known_operation().expect("a request is validated before it is used")
+    }
+
+    /// Checks a write whose values are not compressed. The member that accepts a write calls this, and so
+    /// does the leader if the write was forwarded.
+    ///
+    /// # Errors
+    /// Those of [`Request::validate`].
+    pub fn validate(&self) -> Result<(), KvError> {
+        match self.known_operation() {
+            Some(Operation::Released(_)) | None => self.request.validate(),
+        }
+    }
+
     /// The lowest cluster version at which this request may be logged.
     pub fn needs(&self) -> ClusterVersion {
         match self.trailer {

@@ -112,7 +112,7 @@ async fn smallest_leader() -> Member {
 async fn abandon_puts(leader: &Member, count: usize, value_bytes: usize) {
     let put = |_| {
         let value = Vec::from_iter(rand::random_iter::<u8>().take(value_bytes));
-        leader.service.kv.write(Request::put("k", value))
+        leader.service.kv.write(Request::put("k", value).into())
     };
     let puts = futures::future::join_all((0..count).map(put));
     tokio::time::timeout(Duration::from_millis(20), puts).await.ok();

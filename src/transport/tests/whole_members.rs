@@ -162,8 +162,9 @@ impl Member {
 
     pub async fn put(&self, key: &str) {
         let command = Request::put(Bytes::from(key.to_owned()), Bytes::from("v"));
-        let written =
-            tokio::time::timeout(PATIENCE, self.service.kv.write(command)).await.expect("it is bounded");
+        let written = tokio::time::timeout(PATIENCE, self.service.kv.write(command.into()))
+            .await
+            .expect("it is bounded");
         written.unwrap_or_else(|error| panic!("{key} through node {}: {error}", self.id()));
     }
 

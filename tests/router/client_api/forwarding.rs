@@ -50,7 +50,7 @@ async fn a_write_on_a_follower_or_a_learner_is_forwarded(storage: Storage) {
     let leader = router.serve(1).await;
     for (id, name) in [(2, "by a follower"), (3, "by a learner")] {
         let service = router.serve(id).await;
-        service.kv.write(put(name, "v")).await.unwrap();
+        service.kv.write(put(name, "v").into()).await.unwrap();
         assert_eq!(router.counts(id, 1, RpcKind::Forward).delivered, 1);
         assert_eq!(get(&leader, name).await, found("v"));
     }
@@ -61,7 +61,7 @@ async fn a_write_on_a_follower_or_a_learner_is_forwarded(storage: Storage) {
 async fn a_write_whose_answer_is_lost_is_not_sent_again_without_a_session(storage: Storage) {
     let (router, services) = three(storage).await;
     lose_one_answer(&router);
-    let lost = services[1].kv.write(put("k", "v")).await.unwrap_err();
+    let lost = services[1].kv.write(put("k", "v").into()).await.unwrap_err();
     assert_eq!(lost.code(), "outcome_unknown", "{lost}");
     assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 1);
     assert_eq!(get(&services[1], "k").await, found("v"), "it did take effect");
@@ -82,7 +82,7 @@ async fn a_write_without_a_session_gets_its_answer_from_a_leader_that_has_handed
         router.until(2, "node 3 leads", |metrics| metrics.current_leader == Some(NodeId(3))).await;
         answers.open();
     };
-    let (written, ()) = tokio::join!(services[1].kv.write(put("k", "v")), hand_over);
+    let (written, ()) = tokio::join!(services[1].kv.write(put("k", "v").into()), hand_over);
     assert_eq!(written.unwrap().reply.revision, 2);
 }
 
@@ -91,7 +91,7 @@ async fn a_write_of_a_session_whose_answer_is_lost_is_applied_once(storage: Stor
     let (router, services) = three(storage).await;
     lose_one_answer(&router);
     let tag = Session::new(Revision(0));
-    let written = services[1].kv.write(put("k", "v").within(tag)).await.unwrap().reply;
+    let written = services[1].kv.write(put("k", "v").within(tag).into()).await.unwrap().reply;
     assert_eq!((written.revision, written.replayed), (2, true));
     assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 2);
     let last = router.write(1, 1).await;
@@ -115,7 +115,7 @@ async fn a_write_finds_the_new_leader_while_the_old_one_is_gone(storage: Storage
     }
     router.stop(first).await;
     let tag = Session::new(Revision(0));
-    service.kv.write(put("k", "v").within(tag)).await.unwrap();
+    service.kv.write(put("k", "v").within(tag).into()).await.unwrap();
     assert_eq!(get(&service, "k").await, found("v"));
     assert_ne!(router.metrics(follower).current_leader.unwrap().0, first);
     assert_eq!(router.contents(follower).kvs[0].version, 1);
@@ -134,7 +134,7 @@ async fn a_write_that_begins_during_a_transfer_succeeds(storage: Storage) {
                 for sequence in 1..=200 {
                     let tag = Session::of(id, sequence, Revision(0));
                     let name = format!("{id}-{sequence}");
-                    service.kv.write(put(&name, "v").within(tag)).await.unwrap();
+                    service.kv.write(put(&name, "v").within(tag).into()).await.unwrap();
                     acknowledged.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 }
@@ -164,7 +164,7 @@ async fn a_member_that_does_not_lead_forwards_no_request_twice(storage: Storage)
     router.cut(3, 2);
     router.cut(2, 3);
     // Node 3 keeps asking node 2, which it cannot reach, and never goes by way of node 1.
-    let refused = services[2].kv.write(put("k", "v")).await.unwrap_err();
+    let refused = services[2].kv.write(put("k", "v").into()).await.unwrap_err();
     assert_eq!(refused.code(), "no_quorum", "{refused}");
     assert_eq!(router.counts(3, 2, RpcKind::Forward).delivered, 0);
     assert_eq!(router.counts(3, 1, RpcKind::Forward).sent, 0);
@@ -177,7 +177,7 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
     let before = router.metrics(1).last_log_index;
     let garbage = |bytes: &[u8]| Proposal(Bytes::copy_from_slice(bytes));
     let trailer = Trailer { original_bytes: 100, ..Trailer::default() };
-    let packed = |value| encode_with(&put("k", value), trailer).unwrap();
+    let packed = |value| encode_with(&put("k", value), &trailer).unwrap();
     let no_sequence = Session::of(Uuid::new_v4(), 0, Revision(0));
     let revocation = Admission::revoke(TicketId::of(&SecretHash([7; 32])));
     for (proposal, reason) in [
@@ -196,7 +196,7 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
         assert!(refused.to_string().contains(reason), "{refused}");
     }
     assert_eq!(router.metrics(1).last_log_index, before);
-    services[1].kv.write(put("k", "v")).await.unwrap();
+    services[1].kv.write(put("k", "v").into()).await.unwrap();
     for service in &services {
         assert_eq!(get(service, "k").await, found("v"));
     }
@@ -216,7 +216,8 @@ async fn raft_itself_names_the_leader_to_whoever_writes_to_a_follower(storage: S
 async fn an_abandoned_write_is_not_sent_to_the_next_leader(storage: Storage) {
     let (router, [_first, second, third]) = three(storage).await;
     router.fail(1, RpcKind::Forward, Failure::Unreachable, None);
-    let [mut abandoned, mut awaited] = ["abandoned", "awaited"].map(|key| third.kv.write(put(key, "v")));
+    let [mut abandoned, mut awaited] =
+        ["abandoned", "awaited"].map(|key| third.kv.write(put(key, "v").into()));
     let both = futures::future::select(&mut abandoned, &mut awaited);
     assert!(tokio::time::timeout(Duration::from_millis(100), both).await.is_err());
     router.transfer(1, 2).await;
@@ -244,14 +245,15 @@ async fn a_leader_that_answers_another_request_ends_no_later_one(storage: Storag
     let (router, services) = three(storage).await;
     router.serve_forwarded(1, Arc::new(Always(|| Ok(ForwardReply::TicketRevoked))));
     // An entry that is committed during the read shows that there is a quorum.
-    let (read, written) = tokio::join!(get(&services[1], "k"), services[0].kv.write(put("other", "v")));
+    let (read, written) =
+        tokio::join!(get(&services[1], "k"), services[0].kv.write(put("other", "v").into()));
     written.unwrap();
     assert_eq!(read.unwrap_err().code(), "read_timed_out");
-    assert_eq!(services[1].kv.write(put("k", "v")).await.unwrap_err().code(), "outcome_unknown");
+    assert_eq!(services[1].kv.write(put("k", "v").into()).await.unwrap_err().code(), "outcome_unknown");
     let cluster = cluster_of(&services[1], 2);
     assert_eq!(cluster.change_membership(removal_of(3)).await.unwrap_err().code(), "no_quorum");
     router.serve_forwarded(1, services[0].forwarded.clone());
-    services[1].kv.write(put("k", "w")).await.unwrap();
+    services[1].kv.write(put("k", "w").into()).await.unwrap();
     assert_eq!(get(&services[1], "k").await, found("w"));
 }
 
@@ -270,11 +272,11 @@ async fn a_write_that_full_voters_block_names_a_voter_and_no_learner(storage: St
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2], &[3]).await;
     let leader = router.serve(1).await;
-    leader.kv.write(put("k", "v")).await.unwrap();
+    leader.kv.write(put("k", "v").into()).await.unwrap();
     for (id, free_bytes) in [(2, Some(5)), (3, Some(1))] {
         let status = DiskStatus { state: DiskState::Full, free_bytes, reserve_bytes: Some(9), sync_ms: 0 };
         leader.forwarded.handle(ForwardRequest::ReportDisk { node_id: NodeId(id), status }).await.unwrap();
     }
-    let error = leader.kv.write(put("k", "w")).await.unwrap_err();
+    let error = leader.kv.write(put("k", "w").into()).await.unwrap_err();
     assert!(matches!(error, KvError::DiskFull { node_id: NodeId(2), .. }), "{error}");
 }

@@ -33,7 +33,7 @@ async fn a_write_on_the_leader_is_read_on_every_node(storage: Storage) {
     let (_router, services) = three(storage).await;
     for round in 0..5 {
         let value = format!("{round}");
-        let written = services[0].kv.write(put("k", &value)).await.unwrap();
+        let written = services[0].kv.write(put("k", &value).into()).await.unwrap();
         assert_eq!(written.reply.revision, round + 2);
         for service in &services {
             assert_eq!(get(service, "k").await, found(&value));
@@ -49,7 +49,7 @@ async fn a_long_list_is_whole_in_any_order(storage: Storage) {
     // Written in an order of its own, so that no other one is right by chance.
     let numbers: Vec<i64> = (0..24).map(|number| number * 7 % 24).collect();
     for number in &numbers {
-        service.kv.write(Request::put(key(&format!("k{number:02}")), value.clone())).await.unwrap();
+        service.kv.write(Request::put(key(&format!("k{number:02}")), value.clone()).into()).await.unwrap();
     }
     let all = RangeRequest::from(KeyRange::prefix("k"));
     let read = async |request: RangeRequest| {
@@ -68,7 +68,7 @@ async fn a_long_list_is_whole_in_any_order(storage: Storage) {
     assert_eq!(read(limited).await, (newest_first[..20].to_vec(), 24, true));
 
     let revision = service.replica.reader().revision();
-    service.kv.write(put("k99", "later")).await.unwrap();
+    service.kv.write(put("k99", "later").into()).await.unwrap();
     for from in [0, 7, 14] {
         let page = RangeRequest { key: key(&format!("k{from:02}")), limit: 7, ..all.clone() };
         assert_eq!(read(page.at(revision)).await, ((from..from + 7).collect(), 24 - from, true));
@@ -81,7 +81,7 @@ async fn a_long_list_is_whole_in_any_order(storage: Storage) {
 async fn a_linearizable_read_on_a_follower_sees_the_newest_write(storage: Storage) {
     let (router, services) = three(storage).await;
     let gate = router.hold(3, RpcKind::Append);
-    services[0].kv.write(put("k", "new")).await.unwrap();
+    services[0].kv.write(put("k", "new").into()).await.unwrap();
     assert!(router.contents(3).kvs.is_empty(), "node 3 does not have it");
 
     let reading = tokio::spawn({
@@ -99,7 +99,7 @@ async fn a_linearizable_read_on_a_follower_sees_the_newest_write(storage: Storag
 /// Without a majority nobody can know that nothing newer was written.
 async fn a_linearizable_read_without_a_majority_is_refused(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].kv.write(put("k", "v")).await.unwrap();
+    services[0].kv.write(put("k", "v").into()).await.unwrap();
     router.isolate(2);
     router.isolate(3);
     for service in &services {
@@ -116,7 +116,7 @@ async fn a_follower_that_lags_does_not_blame_the_quorum(storage: Storage) {
     let entries = router.hold(3, RpcKind::Append);
     // So does a leader of release 0.1.1.
     router.fail(1, RpcKind::LeaderRead, Failure::Lost, None);
-    services[0].kv.write(put("k", "v")).await.unwrap();
+    services[0].kv.write(put("k", "v").into()).await.unwrap();
     let late = get(&services[2], "k").await.unwrap_err();
     assert_eq!(late.code(), "read_timed_out", "{late}");
     entries.open();
@@ -127,7 +127,7 @@ async fn a_slow_read_or_renewal_does_not_blame_a_quorum_that_commits(storage: St
     let (router, [leader, ..]) = three(storage).await;
     let _confirmations = [2, 3].map(|id| router.hold(id, RpcKind::Heartbeat));
     let commits = async {
-        while leader.kv.write(put("other", "v")).await.is_ok() {
+        while leader.kv.write(put("other", "v").into()).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -164,11 +164,11 @@ async fn a_follower_of_a_leader_without_a_quorum_does_not_report_that_it_serves(
 /// A leader that was replaced while it could not hear it must not answer from its old state.
 async fn a_deposed_leader_answers_no_linearizable_read(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].kv.write(put("k", "old")).await.unwrap();
+    services[0].kv.write(put("k", "old").into()).await.unwrap();
     router.isolate(1);
     router.elect(2).await;
     router.wait_applied_own(2).await;
-    services[1].kv.write(put("k", "new")).await.unwrap();
+    services[1].kv.write(put("k", "new").into()).await.unwrap();
     assert_eq!(router.metrics(1).state, ServerState::Leader, "it does not know");
     let refused = get(&services[0], "k").await.unwrap_err();
     assert_eq!(refused.code(), "no_quorum", "{refused}");
@@ -179,7 +179,7 @@ async fn a_deposed_leader_answers_no_linearizable_read(storage: Storage) {
 /// A leader that hears late what others answered to it long ago may have been replaced since.
 async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].kv.write(put("k", "old")).await.unwrap();
+    services[0].kv.write(put("k", "old").into()).await.unwrap();
     let answers = [Gate::default(), Gate::default()];
     let held = answers.clone();
     router.after(move |rpc| match (rpc.from.0, rpc.to.0, rpc.kind()) {
@@ -188,7 +188,7 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
         _ => Fate::Pass,
     });
     let leader = services[0].clone();
-    let written = tokio::spawn(async move { leader.kv.write(put("other", "v")).await });
+    let written = tokio::spawn(async move { leader.kv.write(put("other", "v").into()).await });
     router
         .eventually("both have the entry", |router| {
             let [own, second, third] = [1, 2, 3].map(|id| router.metrics(id).last_log_index);
@@ -204,7 +204,7 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
     });
     router.elect(2).await;
     router.wait_applied_own(2).await;
-    services[1].kv.write(put("k", "new")).await.unwrap();
+    services[1].kv.write(put("k", "new").into()).await.unwrap();
 
     let leader = services[0].clone();
     let read = tokio::spawn(async move { get(&leader, "k").await });
@@ -226,13 +226,13 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
 /// Any node serves a stale read, and marks the response as stale.
 async fn a_stale_read_is_served_alone_and_says_how_old_it_is(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].kv.write(put("k", "v")).await.unwrap();
+    services[0].kv.write(put("k", "v").into()).await.unwrap();
     assert_eq!(get(&services[2], "k").await, found("v"));
     let stale = || RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
     let age_ms = async || services[2].kv.read(stale()).await.unwrap().staleness.unwrap().age_ms;
     router.eventually_async("the leader has told how old it is", async |_| age_ms().await.is_some()).await;
     router.isolate(3);
-    services[0].kv.write(put("k", "newer")).await.unwrap();
+    services[0].kv.write(put("k", "newer").into()).await.unwrap();
     let reply = services[2].kv.read(stale()).await.unwrap();
     assert_eq!(reply.range.kvs[0].value, "v");
     assert!(reply.staleness.unwrap().age_ms.is_some());

@@ -30,7 +30,7 @@ async fn a_node_of_no_cluster_serves_nobody(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
     let service = router.serve(1).await;
-    assert_eq!(service.kv.write(put("k", "v")).await, Err(KvError::NotInitialized));
+    assert_eq!(service.kv.write(put("k", "v").into()).await, Err(KvError::NotInitialized));
     assert_eq!(get(&service, "k").await, Err(KvError::NotInitialized));
     let stale = RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
     assert_eq!(service.kv.read(stale).await, Err(KvError::NotInitialized));
@@ -39,7 +39,7 @@ async fn a_node_of_no_cluster_serves_nobody(storage: Storage) {
 /// A removed node refuses at once, so that its clients go to another one.
 async fn a_removed_node_says_so_at_once(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[2].kv.write(put("k", "v")).await.unwrap();
+    services[2].kv.write(put("k", "v").into()).await.unwrap();
     router.shut_out(3);
     let _watch = AbortOnDropHandle::new(tokio::spawn(removal::watch(services[2].replica.clone())));
     let removed = KvError::Removed { node_id: NodeId(3) };
@@ -50,7 +50,7 @@ async fn a_removed_node_says_so_at_once(storage: Storage) {
         .await;
     let began = Instant::now();
     assert_eq!(get(&services[2], "k").await, Err(removed.clone()));
-    assert_eq!(services[2].kv.write(put("k", "w")).await, Err(removed));
+    assert_eq!(services[2].kv.write(put("k", "w").into()).await, Err(removed));
     assert!(began.elapsed() < Duration::from_millis(limits::REQUEST_TIMEOUT_MS) / 2, "{:?}", began.elapsed());
 }
 

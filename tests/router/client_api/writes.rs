@@ -22,13 +22,14 @@ on_disk!(a_write_is_there_after_a_restart);
 /// Two nodes take a compare-and-set on the same version: one of them is second.
 async fn only_one_of_two_that_compare_and_set_succeeds(storage: Storage) {
     let (_router, services) = three(storage).await;
-    services[0].kv.write(put("k", "first")).await.unwrap();
+    services[0].kv.write(put("k", "first").into()).await.unwrap();
     let swap = |value: &str| {
         let is_first = Compare::new("k", CompareResult::Equal, TargetUnion::ModRevision(2));
         let success = vec![PutRequest::new("k", value.to_owned()).into()];
         Request::new(TxnRequest { compare: vec![is_first], success, failure: vec![] })
     };
-    let (one, other) = tokio::join!(services[1].kv.write(swap("b")), services[2].kv.write(swap("c")));
+    let (one, other) =
+        tokio::join!(services[1].kv.write(swap("b").into()), services[2].kv.write(swap("c").into()));
     let (one, other) = (one.unwrap().reply.succeeded(), other.unwrap().reply.succeeded());
     assert!(one != other, "{one} and {other}");
     let winner = if one { "b" } else { "c" };
@@ -40,7 +41,7 @@ async fn many_writers_on_all_nodes_get_revisions_of_their_own(storage: Storage) 
     let (router, services) = three(storage).await;
     let services = &services;
     let writes = (0..60_usize).map(|number| async move {
-        let written = services[number % 3].kv.write(put(&format!("k{number}"), "v")).await;
+        let written = services[number % 3].kv.write(put(&format!("k{number}"), "v").into()).await;
         written.unwrap().reply.revision
     });
     let mut revisions = futures::future::join_all(writes).await;
@@ -64,8 +65,8 @@ async fn a_batch_is_answered_in_its_order(storage: Storage) {
 /// However slowly clients take what their transactions have read, the node stays within its memory.
 async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storage: Storage) {
     let (_router, services) = three(storage).await;
-    services[0].kv.write(put("k", &"x".repeat(1_000_000))).await.unwrap();
-    let read = || services[0].kv.write(Request::all(vec![RangeRequest::get("k").into()]));
+    services[0].kv.write(put("k", &"x".repeat(1_000_000)).into()).await.unwrap();
+    let read = || services[0].kv.write(Request::all(vec![RangeRequest::get("k").into()]).into());
     let mut held = Vec::new();
     let waiting = loop {
         let mut next = Box::pin(read());
@@ -80,7 +81,11 @@ async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storag
         }
         assert!(held.len() < 300, "they have no bound");
     };
-    services[0].kv.write(put("other", "v")).await.expect("a write that returns no keys takes none of it");
+    services[0]
+        .kv
+        .write(put("other", "v").into())
+        .await
+        .expect("a write that returns no keys takes none of it");
     drop(held);
     waiting.await.unwrap();
 }
@@ -90,10 +95,10 @@ async fn a_write_is_there_after_a_restart(storage: Storage) {
     let mut router = AspenRouter::with(RouterSettings::new(storage).with_elections());
     router.new_cluster(&[1], &[]).await;
     let service = router.serve(1).await;
-    service.kv.write(put("k", "v")).await.unwrap();
+    service.kv.write(put("k", "v").into()).await.unwrap();
     drop(service);
     router.restart(1).await;
     let service = router.serve(1).await;
     assert_eq!(get(&service, "k").await, found("v"));
-    assert_eq!(service.kv.write(put("k", "w")).await.unwrap().reply.revision, 3);
+    assert_eq!(service.kv.write(put("k", "w").into()).await.unwrap().reply.revision, 3);
 }

@@ -32,7 +32,7 @@ struct Twins {
 impl Twins {
     fn apply(&mut self, request: &Request) -> Result<Reply, KvError> {
         let logged = logged(request);
-        assert_eq!(&expand(logged.clone()).unwrap(), request);
+        assert_eq!(expand(logged.clone()).unwrap(), request.clone().into());
         let reply = apply_logged(&mut self.compressed, &logged);
         assert_eq!(reply, apply(&mut self.plain, request));
         reply
@@ -125,12 +125,21 @@ fn restore_stores_compressed_values_and_checks_the_original_rows() {
 
 #[test]
 fn request_is_left_unchanged_and_its_logged_form_needs_version_4() {
-    let original = Request::put("k", vec![7; 5_000]);
-    let mut request = original.clone();
-    let proposal = Values::of(&mut request).unwrap().compress().unwrap().encode(&mut request).unwrap();
-    assert!(request == original && proposal.0.len() < 100);
-    assert_eq!(original_bytes(&proposal), original.encoded_len());
+    let original = LoggedRequest::from(Request::put("k", vec![7; 5_000]));
+    let mut logged = original.clone();
+    let proposal = Values::of(&mut logged.request).unwrap().compress().unwrap().encode(&mut logged).unwrap();
+    assert!(logged == original && proposal.0.len() < 100);
+    assert_eq!(original_bytes(&proposal), original.request.encoded_len());
     assert_eq!(decode_request(&proposal).unwrap().needs(), ClusterVersion::FOURTH);
+}
+
+#[test]
+fn other_fields_of_the_trailer_survive_compression() {
+    let trailer = Trailer { proposed_at_ms: 7, salt: 9, ..Trailer::default() };
+    let mut logged = LoggedRequest { request: Request::put("k", vec![7; 5_000]), trailer };
+    let proposal = Values::of(&mut logged.request).unwrap().compress().unwrap().encode(&mut logged).unwrap();
+    assert!(proposal.0.len() < 100);
+    assert_eq!(decode_request(&proposal).and_then(expand), Ok(logged));
 }
 
 #[test]

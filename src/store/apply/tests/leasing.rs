@@ -78,10 +78,10 @@ fn whoever_counts_the_time_is_told_what_has_become_of_leases() {
     let mut tables = TableWriter::default();
     let mut applier = Applier::begin(&mut tables).unwrap();
     for request in [grant(1), grant(1), grant(2), revoke(1), revoke(9)] {
-        let _ = applier.apply(&request).unwrap();
+        let _ = applier.apply(&request.into()).unwrap();
     }
     let before = applier.before();
-    applier.apply(&revoke(2)).unwrap().unwrap();
+    applier.apply(&revoke(2).into()).unwrap().unwrap();
     applier.roll_back(&before);
     let granted = |id| LeaseChange::Granted { id, ttl_s: 60 };
     assert_eq!(applier.finish().1, [granted(1), granted(2), LeaseChange::Ended { id: 1 }]);

@@ -14,7 +14,7 @@ async fn times_come_with_refused_requests_too_and_travel_in_snapshots() {
         Request::new(aspen_model::PutRequest { lease: 9, ..aspen_model::PutRequest::new("k", "v") });
     let requests = [(&put, 0), (&put, 7_000), (&put, 0), (&refused, 9_000), (&put, 0)];
     let entries = (1..).zip(requests).map(|(index, (request, proposed_at_ms))| {
-        let proposal = encode_with(request, Trailer { proposed_at_ms, ..Trailer::default() }).unwrap();
+        let proposal = encode_with(request, &Trailer { proposed_at_ms, ..Trailer::default() }).unwrap();
         Entry::new(log_id(index), EntryPayload::Normal(proposal))
     });
     apply(&mut leader, entries.collect()).await;

@@ -154,9 +154,9 @@ impl TunnelServer {
                 ticket_hash: invited.ticket_hash.clone(),
                 public_key: key.0.to_vec().into(),
             };
-            let redeemed = service
-                .kv
-                .write(Request::new(Op::Auth(AuthChange::new(Change::RedeemClientTicket(redemption)))));
+            let redeemed = service.kv.write(
+                Request::new(Op::Auth(AuthChange::new(Change::RedeemClientTicket(redemption)))).into(),
+            );
             let (user, detail) = (format!("client {}", invited.name), format!("key {}", key.short()));
             service.audit.audited(&user, "client use-ticket", &detail, redeemed).await?;
             service.leader_reads.refresh().await?;

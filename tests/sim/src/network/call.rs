@@ -239,7 +239,7 @@ fn serve_client(handlers: Handlers, request: ClientRequest) -> BoxFuture<'static
     async move {
         match request {
             ClientRequest::Write(request) => {
-                ClientReply::Written(handlers.service.kv.write(request).await.map(|written| written.reply))
+                ClientReply::Written(handlers.service.kv.write(request.into()).await.map(|written| written.reply))
             }
             ClientRequest::Read(request) => ClientReply::Read(handlers.service.kv.read(request).await),
             ClientRequest::ReadStale(request) => {

@@ -107,7 +107,7 @@ async fn leader_reads_what_a_follower_acknowledged(run: &Run) -> Result<(), Viol
     *cluster.network().weather() = Weather::fair((ONE_WAY_MS, ONE_WAY_MS));
     slow.set_sync_ms((10 * ONE_WAY_MS, 10 * ONE_WAY_MS));
     let write = writer.in_process(|node| async move {
-        node.services.kv.write(Request::put(KEY, vec![u8::MAX; 8])).await.is_ok()
+        node.services.kv.write(Request::put(KEY, vec![u8::MAX; 8]).into()).await.is_ok()
     });
     let cut = async {
         madsim::time::sleep(Duration::from_millis(ONE_WAY_MS * 3 / 2)).await;
