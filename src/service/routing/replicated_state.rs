@@ -8,7 +8,7 @@ use std::time::Duration;
 use aspen_model::{ClusterError, ClusterVersion, KvError, Reply, Request, limits};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::apply::awaited_writes::AwaitedWrite;
-use aspen_store::apply::compression::Values;
+use aspen_store::apply::compression::{self, Values};
 use aspen_store::mvcc::encoding::encode_with;
 use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::types::Proposal;
@@ -120,7 +120,7 @@ impl ReplicatedState {
         let values = if self.replica.compresses_values { Values::of(&mut logged.request) } else { None };
         let packed = match values {
             None => None,
-            Some(_) if self.replica.cluster_version()? < ClusterVersion::FOURTH => None,
+            Some(_) if !compression::is_readable_at(self.replica.cluster_version()?) => None,
             Some(values) if values.bytes() <= COMPRESS_IN_TASK_MAX_BYTES => values.compress(),
             Some(values) => self.offload.run(async move { values.compress() }).await?,
         };

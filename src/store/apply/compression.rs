@@ -19,7 +19,7 @@ use std::mem;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::restore_step::Step;
-use aspen_model::{KvError, Request, RestoreStep, TxnRequest, limits};
+use aspen_model::{ClusterVersion, KvError, Request, RestoreStep, TxnRequest, limits};
 use bytes::Bytes;
 use prost::Message;
 
@@ -29,6 +29,11 @@ use crate::mvcc::encoding::encode_with;
 use crate::mvcc::error::DecodeRequestError;
 use crate::mvcc::logged::{LoggedRequest, Trailer};
 use crate::types::Proposal;
+
+/// Whether all members of a cluster with this version can read compressed values.
+pub fn is_readable_at(version: ClusterVersion) -> bool {
+    version >= ClusterVersion::FOURTH
+}
 
 /// The values collected from a request, so that they can be compressed on another thread. They share the
 /// request's memory instead of copying it.
