@@ -84,7 +84,7 @@ use self::request::{Call, Deadline, Http, Repeat, RetryBudget};
 use self::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionPool, SessionSlot};
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
-use aspen_model::json::{Consistency, Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
+use aspen_model::json::{Consistency, Encoding, ReadBody, ReadReplyBody, WriteBody, WriteReplyBody};
 use aspen_model::request::Op;
 use aspen_model::response_op::Response;
 use aspen_model::{
@@ -324,13 +324,14 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn read_at(&self, request: RangeRequest, revision: Revision) -> Result<ReadReply, ClientError> {
         request.validate()?;
-        let form = ReadForm { revision: Some(revision.0), ..ReadForm::from_request(&request, ENCODING)? };
+        let mut form = ReadBody::from_request(&request, ENCODING)?;
+        form.revision = Some(revision.0);
         self.send_read(&form, Deadline::after(self.inner.timeout)).await
     }
 
     async fn read_until(&self, request: RangeRequest, deadline: Deadline) -> Result<ReadReply, ClientError> {
         request.validate()?;
-        self.send_read(&ReadForm::from_request(&request, ENCODING)?, deadline).await
+        self.send_read(&ReadBody::from_request(&request, ENCODING)?, deadline).await
     }
 
     /// Follows the counts of this client's writes, so that the command line can say what a failed command has
@@ -340,7 +341,7 @@ impl KvClient {
         self.inner.http.writes.subscribe()
     }
 
-    async fn send_read(&self, form: &ReadForm, deadline: Deadline) -> Result<ReadReply, ClientError> {
+    async fn send_read(&self, form: &ReadBody, deadline: Deadline) -> Result<ReadReply, ClientError> {
         let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
         let call = Call { is_local: form.consistency == Consistency::Stale, ..call };
         let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
@@ -556,7 +557,7 @@ impl KvClient {
     }
 
     async fn send_write(&self, request: &Request, deadline: Deadline) -> Result<Reply, ClientError> {
-        let form = WriteForm::from_request(request, ENCODING)?;
+        let form = WriteBody::from_request(request, ENCODING)?;
         let repeat = if request.session.is_some() { Repeat::WithSession } else { Repeat::Concurrently };
         let mut call = Call::new(Method::POST, "/write", to_json(&form), repeat, deadline);
         if form.compact.is_some() {
@@ -595,14 +596,14 @@ struct Decoded<T>(T);
 
 impl<'de> Deserialize<'de> for Decoded<Reply> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let form = WriteReplyForm::deserialize(deserializer)?;
+        let form = WriteReplyBody::deserialize(deserializer)?;
         form.into_reply(ENCODING).map(Self).map_err(D::Error::custom)
     }
 }
 
 impl<'de> Deserialize<'de> for Decoded<ReadReply> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let form = ReadReplyForm::deserialize(deserializer)?;
+        let form = ReadReplyBody::deserialize(deserializer)?;
         form.into_reply(ENCODING).map(Self).map_err(D::Error::custom)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aspen_model::json::{ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
+use aspen_model::json::{ReadBody, ReadReplyBody, ReadReplyForm, WriteBody, WriteReplyBody, WriteReplyForm};
 use aspen_model::request::Op;
 use aspen_model::{
     KvError, RangeRequest, RangeResponse, ReadReply, Reply, ReplyShare, Request, Revision, WriteReply,
@@ -26,7 +26,7 @@ use crate::refusal::Refusal;
 pub(crate) async fn write(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    body: JsonBody<WriteForm>,
+    body: JsonBody<WriteBody>,
 ) -> Result<Response, ApiError> {
     if body.held.is_large {
         return shared.large_calls.run(run_write(shared.clone(), sender, body)).await?;
@@ -37,7 +37,7 @@ pub(crate) async fn write(
 async fn run_write(
     shared: Arc<Shared>,
     sender: Credentials,
-    body: JsonBody<WriteForm>,
+    body: JsonBody<WriteBody>,
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, mut held } = body;
     let encoding = form.encoding;
@@ -88,7 +88,8 @@ async fn run_write(
     };
     drop(held);
     let reply_bytes = reply.encoded_len();
-    let encode = move || WriteReplyForm::new(&reply, encoding).map(|form| page(&form, share));
+    let encode =
+        move || WriteReplyForm::new(&reply, encoding).map(|form| page(&WriteReplyBody::from(form), share));
     let encoded = output::write_out(reply_bytes, encode).await.map_err(|error| after_write(error.into()))?;
     encoded.map_err(|error| after_write(error.into()))
 }
@@ -105,7 +106,7 @@ async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
 pub(crate) async fn read(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    body: JsonBody<ReadForm>,
+    body: JsonBody<ReadBody>,
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
     let encoding = form.encoding;
@@ -127,7 +128,7 @@ pub(crate) async fn read(
     let reply = timer.end(reply)?;
     shared.ensure_may_still_read(&mut caller, &range)?;
     let reply_bytes = reply.range.encoded_len();
-    let answer = move || Ok(page(&ReadReplyForm::new(&reply, encoding)?, reply.share));
+    let answer = move || Ok(page(&ReadReplyBody::from(ReadReplyForm::new(&reply, encoding)?), reply.share));
     output::write_out(reply_bytes, answer).await?
 }
 

@@ -5,30 +5,37 @@ use std::fmt::Display;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::extensible::extensible;
 use super::{Encoding, FormError, is_false};
 use crate::{
     KeyRange, KeyValue, RangeRequest, RangeResponse, ReadReply, Staleness, limits, next_key, signed,
 };
 
-/// A read: exactly one of `get` and `range`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ReadForm {
-    /// One key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub get: Option<GetForm>,
-    /// Several keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub range: Option<RangeForm>,
-    /// The revision at which to read; the newest if absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub revision: Option<u64>,
-    /// How fresh the read must be.
-    #[serde(default)]
-    pub consistency: Consistency,
-    /// The encoding of keys and values in this request and its reply.
-    #[serde(default, skip_serializing_if = "Encoding::is_default")]
-    pub encoding: Encoding,
+extensible! {
+    /// A read: exactly one of `get` and `range`.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct ReadForm {
+        /// One key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub get: Option<GetForm>,
+        /// Several keys.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub range: Option<RangeForm>,
+        /// The revision at which to read; the newest if absent.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub revision: Option<u64>,
+        /// How fresh the read must be.
+        #[serde(default)]
+        pub consistency: Consistency,
+        /// The encoding of keys and values in this request and its reply.
+        #[serde(default, skip_serializing_if = "Encoding::is_default")]
+        pub encoding: Encoding,
+    }
+
+    /// The body of `POST /read`: a [`ReadForm`] and all newer fields.
+    #[serde(deny_unknown_fields)]
+    pub struct ReadBody {}
 }
 
 /// How fresh a read must be.
@@ -90,18 +97,41 @@ pub struct KeyValueForm {
     pub lease: u64,
 }
 
-/// The answer to a read.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadReplyForm {
-    /// The store's newest revision at the time of the read.
-    pub revision: u64,
-    /// The keys that were found, with their values, in key order.
-    pub kvs: Vec<KeyValueForm>,
-    /// Whether the range holds more keys after the last one returned.
-    pub more: bool,
-    /// How far out of date the answer may be. Set only for stale reads, which do not contact the leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub staleness: Option<Staleness>,
+extensible! {
+    /// The answer to a read.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct ReadReplyForm {
+        /// The store's newest revision at the time of the read.
+        pub revision: u64,
+        /// The keys that were found, with their values, in key order.
+        pub kvs: Vec<KeyValueForm>,
+        /// Whether the range holds more keys after the last one returned.
+        pub more: bool,
+        /// How far out of date the answer may be. Set only for stale reads, which do not contact the leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub staleness: Option<Staleness>,
+    }
+
+    /// The answer of `POST /read`: a [`ReadReplyForm`] and all newer fields.
+    pub struct ReadReplyBody {}
+}
+
+impl ReadBody {
+    /// Decodes and validates the request.
+    ///
+    /// # Errors
+    /// If a field is invalid. The error names the field.
+    pub fn into_request(self) -> Result<RangeRequest, FormError> {
+        self.into_form().into_request()
+    }
+
+    /// Converts `request` to its JSON body.
+    ///
+    /// # Errors
+    /// Those of [`ReadForm::from_request`].
+    pub fn from_request(request: &RangeRequest, encoding: Encoding) -> Result<Self, FormError> {
+        ReadForm::from_request(request, encoding).map(Self::from)
+    }
 }
 
 impl ReadForm {
@@ -243,6 +273,16 @@ impl KeyValueForm {
             .enumerate()
             .map(|(index, kv)| kv.into_key_value(encoding, &format_args!("kvs[{index}]")))
             .collect()
+    }
+}
+
+impl ReadReplyBody {
+    /// Decodes the JSON body into a reply.
+    ///
+    /// # Errors
+    /// If a field is invalid. The error names the field.
+    pub fn into_reply(self, encoding: Encoding) -> Result<ReadReply, FormError> {
+        self.into_form().into_reply(encoding)
     }
 }
 

@@ -93,16 +93,22 @@ fn any_range_response() -> impl Strategy<Value = RangeResponse> {
     })
 }
 
+fn json(form: &impl Serialize) -> String {
+    serde_json::to_string(form).unwrap()
+}
+
 /// Through the text and back, as over the network.
 fn over_the_wire<T: Serialize + serde::de::DeserializeOwned>(form: &T) -> T {
-    serde_json::from_str(&serde_json::to_string(form).unwrap()).unwrap()
+    serde_json::from_str(&json(form)).unwrap()
 }
 
 proptest! {
     #[test]
     fn request_survives_json(request in any_request()) {
         let form = WriteForm::from_request(&request, Encoding::Base64).unwrap();
-        prop_assert_eq!(over_the_wire(&form).into_request().unwrap(), request);
+        let body = WriteBody::from_request(&request, Encoding::Base64).unwrap();
+        prop_assert_eq!(json(&body), json(&form), "released nodes refuse any other field");
+        prop_assert_eq!(over_the_wire(&body).into_request().unwrap(), request);
     }
 
     #[test]
@@ -111,7 +117,9 @@ proptest! {
     ) {
         let request = RangeRequest { limit, keys_only, revision, serializable, ..range.into() };
         let form = ReadForm::from_request(&request, Encoding::Base64).unwrap();
-        prop_assert_eq!(over_the_wire(&form).into_request().unwrap(), request);
+        let body = ReadBody::from_request(&request, Encoding::Base64).unwrap();
+        prop_assert_eq!(json(&body), json(&form), "released nodes refuse any other field");
+        prop_assert_eq!(over_the_wire(&body).into_request().unwrap(), request);
     }
 
     #[test]
@@ -128,7 +136,9 @@ proptest! {
         let txn = TxnResponse { header: None, succeeded, responses };
         let reply = Reply { revision, replayed, outcome: Some(reply::Outcome::Txn(txn)) };
         let form = WriteReplyForm::new(&reply, Encoding::Base64).unwrap();
-        prop_assert_eq!(over_the_wire(&form).into_reply(Encoding::Base64).unwrap(), reply);
+        let body = WriteReplyBody::from(form.clone());
+        prop_assert_eq!(json(&body), json(&form));
+        prop_assert_eq!(over_the_wire(&body).into_reply(Encoding::Base64).unwrap(), reply);
     }
 
     #[test]
@@ -138,7 +148,9 @@ proptest! {
         let staleness = Some(Staleness { age_ms });
         let reply = ReadReply { revision: revision.into(), range, staleness, share: Default::default() };
         let form = ReadReplyForm::new(&reply, Encoding::Base64).unwrap();
-        prop_assert_eq!(over_the_wire(&form).into_reply(Encoding::Base64).unwrap(), reply);
+        let body = ReadReplyBody::from(form.clone());
+        prop_assert_eq!(json(&body), json(&form));
+        prop_assert_eq!(over_the_wire(&body).into_reply(Encoding::Base64).unwrap(), reply);
     }
 
     #[test]
@@ -152,11 +164,11 @@ proptest! {
 }
 
 fn write(json: &str) -> Result<Request, FormError> {
-    serde_json::from_str::<WriteForm>(json).unwrap().into_request()
+    serde_json::from_str::<WriteBody>(json).unwrap().into_request()
 }
 
 fn read(json: &str) -> Result<RangeRequest, FormError> {
-    serde_json::from_str::<ReadForm>(json).unwrap().into_request()
+    serde_json::from_str::<ReadBody>(json).unwrap().into_request()
 }
 
 #[test]
@@ -213,11 +225,11 @@ fn options_that_contradict_each_other_are_refused() {
 
 #[test]
 fn misspelt_options_are_refused_by_name() {
-    let error = serde_json::from_str::<ReadForm>(r#"{"range":{"prefx":"a"}}"#).unwrap_err().to_string();
+    let error = serde_json::from_str::<ReadBody>(r#"{"range":{"prefx":"a"}}"#).unwrap_err().to_string();
     assert!(error.contains("unknown field `prefx`, expected one of `prefix`"), "{error}");
-    let error = serde_json::from_str::<WriteForm>(r#"{"putt":{}}"#).unwrap_err().to_string();
+    let error = serde_json::from_str::<WriteBody>(r#"{"putt":{}}"#).unwrap_err().to_string();
     assert!(error.contains("unknown field `putt`"), "{error}");
-    assert!(serde_json::from_str::<ReadForm>(r#"{"get":{"key":"a"},"consistency":"maybe"}"#).is_err());
+    assert!(serde_json::from_str::<ReadBody>(r#"{"get":{"key":"a"},"consistency":"maybe"}"#).is_err());
 }
 
 #[test]

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use uuid::Uuid;
 
+use super::extensible::extensible;
 use super::{Encoding, FormError, GetForm, RangeForm};
 use crate::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::request::Op;
@@ -15,39 +16,46 @@ use crate::{
     Revision, Session, TxnRequest, signed,
 };
 
-/// A write: exactly one operation, and optionally a session that makes it safe to retry.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WriteForm {
-    /// Set a key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub put: Option<PutForm>,
-    /// Delete a key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub delete: Option<GetForm>,
-    /// Delete all keys with a prefix.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub delete_prefix: Option<PrefixForm>,
-    /// Set several keys at one revision.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub set_multi: Option<SetMultiForm>,
-    /// Compare, then run one of two lists of operations.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub txn: Option<TxnForm>,
-    /// Compact the history before a revision.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compact: Option<CompactForm>,
-    /// Identifies the write, so that the cluster applies it only once if the client retries it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub session: Option<SessionForm>,
-    /// The encoding of keys and values in this request and its reply.
-    #[serde(default, skip_serializing_if = "Encoding::is_default")]
-    pub encoding: Encoding,
-    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which upgrade
-    /// tests use in place of a future release.
-    #[cfg(feature = "next-version")]
-    #[serde(default, skip_serializing)]
-    pub runs_twice: bool,
+extensible! {
+    /// A write: exactly one operation, and optionally a session that makes it safe to retry.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct WriteForm {
+        /// Set a key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub put: Option<PutForm>,
+        /// Delete a key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub delete: Option<GetForm>,
+        /// Delete all keys with a prefix.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub delete_prefix: Option<PrefixForm>,
+        /// Set several keys at one revision.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub set_multi: Option<SetMultiForm>,
+        /// Compare, then run one of two lists of operations.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub txn: Option<TxnForm>,
+        /// Compact the history before a revision.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub compact: Option<CompactForm>,
+        /// Identifies the write, so that the cluster applies it only once if the client retries it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub session: Option<SessionForm>,
+        /// The encoding of keys and values in this request and its reply.
+        #[serde(default, skip_serializing_if = "Encoding::is_default")]
+        pub encoding: Encoding,
+    }
+
+    /// The body of `POST /write`: a [`WriteForm`] and all newer fields.
+    #[serde(deny_unknown_fields)]
+    pub struct WriteBody {
+        /// Apply the write twice. This field exists only in builds with the `next-version` feature, which
+        /// upgrade tests use in place of a future release.
+        #[cfg(feature = "next-version")]
+        #[serde(default, skip_serializing)]
+        pub runs_twice: bool,
+    }
 }
 
 /// A key and its new value.
@@ -206,6 +214,28 @@ impl Display for At {
     }
 }
 
+impl WriteBody {
+    /// Decodes and validates the request.
+    ///
+    /// # Errors
+    /// If a field is invalid. The error names the field.
+    pub fn into_request(self) -> Result<Request, FormError> {
+        #[cfg(feature = "next-version")]
+        if self.runs_twice {
+            return Ok(Request { runs_twice: true, ..Self { runs_twice: false, ..self }.into_request()? });
+        }
+        self.into_form().into_request()
+    }
+
+    /// Converts a request to its JSON body.
+    ///
+    /// # Errors
+    /// Those of [`WriteForm::from_request`].
+    pub fn from_request(request: &Request, encoding: Encoding) -> Result<Self, FormError> {
+        WriteForm::from_request(request, encoding).map(Self::from)
+    }
+}
+
 impl WriteForm {
     /// Decodes and validates the request.
     ///
@@ -233,12 +263,7 @@ impl WriteForm {
             CompactionRequest { revision: signed(revision), physical: true }.into()
         };
         let session = self.session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
-        Ok(Request {
-            session,
-            #[cfg(feature = "next-version")]
-            runs_twice: self.runs_twice,
-            ..Request::new(op)
-        })
+        Ok(Request { session, ..Request::new(op) })
     }
 
     fn check_one_operation(&self) -> Result<(), FormError> {

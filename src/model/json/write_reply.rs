@@ -3,6 +3,7 @@
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::extensible::extensible;
 use super::{Encoding, FormError, KeyValueForm};
 use crate::reply::Outcome;
 use crate::response_op::Response;
@@ -10,18 +11,24 @@ use crate::{
     DeleteRangeResponse, PutResponse, RangeResponse, Reply, ResponseOp, Revision, TxnResponse, signed,
 };
 
-/// The answer to a write.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriteReplyForm {
-    /// The store's revision after the write.
-    pub revision: u64,
-    /// Whether all comparisons of the transaction were true. It is also true for a write without comparisons.
-    pub succeeded: bool,
-    /// One result for each put, delete or read that ran. It is empty for a compaction.
-    pub results: Vec<OpResultForm>,
-    /// Whether the write was a retry that the cluster had already applied. If so, this is the stored reply to
-    /// the earlier attempt with the same session and sequence number.
-    pub replayed: bool,
+extensible! {
+    /// The answer to a write.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct WriteReplyForm {
+        /// The store's revision after the write.
+        pub revision: u64,
+        /// Whether all comparisons of the transaction were true. It is also true for a write without
+        /// comparisons.
+        pub succeeded: bool,
+        /// One result for each put, delete or read that ran. It is empty for a compaction.
+        pub results: Vec<OpResultForm>,
+        /// Whether the write was a retry that the cluster had already applied. If so, this is the stored
+        /// reply to the earlier attempt with the same session and sequence number.
+        pub replayed: bool,
+    }
+
+    /// The answer of `POST /write`: a [`WriteReplyForm`] and all newer fields.
+    pub struct WriteReplyBody {}
 }
 
 /// The result of one operation.
@@ -52,6 +59,16 @@ fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok
     fields.serialize_field("deleted", deleted)?;
     fields.serialize_field("more", &false)?;
     fields.end()
+}
+
+impl WriteReplyBody {
+    /// Decodes the JSON body into the reply to a transaction.
+    ///
+    /// # Errors
+    /// If a field is invalid. The error names the field.
+    pub fn into_reply(self, encoding: Encoding) -> Result<Reply, FormError> {
+        self.into_form().into_reply(encoding)
+    }
 }
 
 impl WriteReplyForm {
