@@ -266,7 +266,7 @@ impl TxnRequest {
 
     /// Whether `meets` returns true for any range read, put or delete in either branch, including nested
     /// transactions.
-    fn any(&self, meets: &dyn Fn(&OneOf) -> bool) -> bool {
+    pub(crate) fn any(&self, meets: &dyn Fn(&OneOf) -> bool) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match &op.request {
             Some(OneOf::RequestTxn(txn)) => txn.any(meets),
             Some(op) => meets(op),

@@ -9,7 +9,7 @@ use aspen_model::json::{
     AddLearnerForm, AddPeersForm, ChangeMembershipForm, DuForm, DuReplyForm, Encoding, ErrorForm, HealthForm,
     HistoryForm, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadBody, ReadReplyBody,
     ReplaceMemberForm, RestoreForm, RevokedForm, TicketsForm, TopForm, TopReplyForm, TransferLeaderForm,
-    WriteBody, WriteReplyBody, WriteReplyForm,
+    WriteBody, WriteReplyBody,
 };
 use aspen_model::status::{MemberReport, Overview};
 use aspen_model::{
@@ -94,7 +94,7 @@ fn write_form(form: WriteBody) -> bool {
         assert_eq!(again.into_request().as_ref(), Ok(&request), "a request changes on its way");
     }
     if let Ok(reply) = write(request) {
-        let form = WriteReplyForm::new(&reply, Encoding::Base64).expect("base64 can say all of it");
+        let form = WriteReplyBody::with_previous(&reply, Encoding::Base64).expect("base64 can say all of it");
         assert_eq!(form.clone().into_reply(Encoding::Base64).map(|_| ()), Ok(()), "{form:?}");
     }
     true

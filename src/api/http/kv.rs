@@ -40,7 +40,7 @@ async fn run_write(
     body: JsonBody<WriteBody>,
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, mut held } = body;
-    let encoding = form.encoding;
+    let (encoding, previous) = (form.encoding, form.previous);
     let request = form.into_request()?;
     let only_reads = matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
     let write = move |etcd: Etcd, caller: Caller, mut request: Request| async move {
@@ -88,8 +88,13 @@ async fn run_write(
     };
     drop(held);
     let reply_bytes = reply.encoded_len();
-    let encode =
-        move || WriteReplyForm::new(&reply, encoding).map(|form| page(&WriteReplyBody::from(form), share));
+    let encode = move || {
+        let body = match previous {
+            true => WriteReplyBody::with_previous(&reply, encoding),
+            false => WriteReplyForm::new(&reply, encoding).map(WriteReplyBody::from),
+        };
+        body.map(|body| page(&body, share))
+    };
     let encoded = output::write_out(reply_bytes, encode).await.map_err(|error| after_write(error.into()))?;
     encoded.map_err(|error| after_write(error.into()))
 }
@@ -109,7 +114,7 @@ pub(crate) async fn read(
     body: JsonBody<ReadBody>,
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
-    let encoding = form.encoding;
+    let (encoding, count_only) = (form.encoding, form.count_only);
     // A `RangeRequest` uses revision 0 to mean the newest revision, so it cannot express a read at revision 0
     // itself. If the client asks for revision 0, remove that field from `form`, and let `read_at_zero` serve
     // the read.
@@ -128,7 +133,11 @@ pub(crate) async fn read(
     let reply = timer.end(reply)?;
     shared.ensure_may_still_read(&mut caller, &range)?;
     let reply_bytes = reply.range.encoded_len();
-    let answer = move || Ok(page(&ReadReplyBody::from(ReadReplyForm::new(&reply, encoding)?), reply.share));
+    let answer = move || {
+        let mut body = ReadReplyBody::from(ReadReplyForm::new(&reply, encoding)?);
+        body.count = count_only.then_some(reply.range.count.cast_unsigned());
+        Ok(page(&body, reply.share))
+    };
     output::write_out(reply_bytes, answer).await?
 }
 
@@ -140,7 +149,8 @@ async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadRepl
     // later revisions exist. Revision 0 would mean the newest one, so ask for revision 1, which hiqlite
     // refuses as soon as it has a newer revision.
     let revision = if service.is_some() { 0 } else { 1 };
-    let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
+    let first_key = RangeRequest { revision, limit: 1, keys_only: true, count_only: false, ..request };
+    let newest = shared.api.kv.read(first_key).await?;
     let requested = Revision(0);
     let compacted = service.map_or(requested, |service| service.replica.reader().compacted_revision());
     if requested < compacted {

@@ -35,7 +35,11 @@ extensible! {
 
     /// The body of `POST /read`: a [`ReadForm`] and all newer fields.
     #[serde(deny_unknown_fields)]
-    pub struct ReadBody {}
+    pub struct ReadBody {
+        /// Count the keys instead of returning them. The count ignores the range's `limit`.
+        #[serde(default, skip_serializing_if = "is_false")]
+        pub count_only: bool,
+    }
 }
 
 /// How fresh a read must be.
@@ -113,7 +117,11 @@ extensible! {
     }
 
     /// The answer of `POST /read`: a [`ReadReplyForm`] and all newer fields.
-    pub struct ReadReplyBody {}
+    pub struct ReadReplyBody {
+        /// The number of keys in the range. It is set only if the request has `count_only`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub count: Option<u64>,
+    }
 }
 
 impl ReadBody {
@@ -122,7 +130,7 @@ impl ReadBody {
     /// # Errors
     /// If a field is invalid. The error names the field.
     pub fn into_request(self) -> Result<RangeRequest, FormError> {
-        self.into_form().into_request()
+        Ok(RangeRequest { count_only: self.count_only, ..self.into_form().into_request()? })
     }
 
     /// Converts `request` to its JSON body.
@@ -130,7 +138,8 @@ impl ReadBody {
     /// # Errors
     /// Those of [`ReadForm::from_request`].
     pub fn from_request(request: &RangeRequest, encoding: Encoding) -> Result<Self, FormError> {
-        ReadForm::from_request(request, encoding).map(Self::from)
+        let form = ReadForm::from_request(&RangeRequest { count_only: false, ..request.clone() }, encoding)?;
+        Ok(Self { count_only: request.count_only, ..form.into() })
     }
 }
 
@@ -261,17 +270,25 @@ impl KeyValueForm {
         })
     }
 
-    pub(super) fn list(kvs: &[KeyValue], encoding: Encoding) -> Result<Vec<Self>, FormError> {
+    pub(super) fn list(
+        kvs: &[KeyValue],
+        encoding: Encoding,
+        at: &dyn Display,
+    ) -> Result<Vec<Self>, FormError> {
         kvs.iter()
             .enumerate()
-            .map(|(index, kv)| Self::new(kv, encoding, &format_args!("kvs[{index}]")))
+            .map(|(index, kv)| Self::new(kv, encoding, &format_args!("{at}[{index}]")))
             .collect()
     }
 
-    pub(super) fn into_list(kvs: Vec<Self>, encoding: Encoding) -> Result<Vec<KeyValue>, FormError> {
+    pub(super) fn into_list(
+        kvs: Vec<Self>,
+        encoding: Encoding,
+        at: &dyn Display,
+    ) -> Result<Vec<KeyValue>, FormError> {
         kvs.into_iter()
             .enumerate()
-            .map(|(index, kv)| kv.into_key_value(encoding, &format_args!("kvs[{index}]")))
+            .map(|(index, kv)| kv.into_key_value(encoding, &format_args!("{at}[{index}]")))
             .collect()
     }
 }
@@ -282,7 +299,10 @@ impl ReadReplyBody {
     /// # Errors
     /// If a field is invalid. The error names the field.
     pub fn into_reply(self, encoding: Encoding) -> Result<ReadReply, FormError> {
-        self.into_form().into_reply(encoding)
+        let count = self.count.map_or(0, signed);
+        let mut reply = self.into_form().into_reply(encoding)?;
+        reply.range.count = count;
+        Ok(reply)
     }
 }
 
@@ -294,7 +314,7 @@ impl ReadReplyForm {
     pub fn new(reply: &ReadReply, encoding: Encoding) -> Result<Self, FormError> {
         Ok(Self {
             revision: reply.revision.0,
-            kvs: KeyValueForm::list(&reply.range.kvs, encoding)?,
+            kvs: KeyValueForm::list(&reply.range.kvs, encoding, &"kvs")?,
             more: reply.range.more,
             staleness: reply.staleness,
         })
@@ -305,7 +325,7 @@ impl ReadReplyForm {
     /// # Errors
     /// If a field is invalid. The error names the field.
     pub fn into_reply(self, encoding: Encoding) -> Result<ReadReply, FormError> {
-        let kvs = KeyValueForm::into_list(self.kvs, encoding)?;
+        let kvs = KeyValueForm::into_list(self.kvs, encoding, &"kvs")?;
         Ok(ReadReply {
             revision: signed(self.revision).into(),
             range: RangeResponse { kvs, more: self.more, ..RangeResponse::default() },

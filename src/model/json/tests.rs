@@ -180,6 +180,27 @@ fn short_forms_mean_requests_of_their_own() {
 }
 
 #[test]
+fn one_prev_kv_asks_for_the_previous_values_of_all_operations() {
+    let txn = |of_put, of_delete| {
+        let put = PutRequest { prev_kv: of_put, ..PutRequest::new("a", "1") };
+        let delete = DeleteRangeRequest { prev_kv: of_delete, ..KeyRange::key("b").into() };
+        Request::new(TxnRequest { compare: vec![], success: vec![put.into()], failure: vec![delete.into()] })
+    };
+    for request in [txn(true, false), txn(false, true)] {
+        let body = WriteBody::from_request(&request, Encoding::Utf8).unwrap();
+        assert_eq!(over_the_wire(&body).into_request(), Ok(txn(true, true)));
+        assert!(serde_json::from_str::<WriteForm>(&json(&body)).is_err(), "a released node refuses it");
+    }
+}
+
+#[test]
+fn previous_values_that_do_not_match_the_results_are_refused() {
+    let text = r#"{"revision":2,"succeeded":true,"results":[{"put":{}}],"replayed":false,"previous":[]}"#;
+    let error = serde_json::from_str::<WriteReplyBody>(text).unwrap().into_reply(Encoding::Utf8).unwrap_err();
+    assert_eq!(error.to_string(), "previous does not have one list for each result");
+}
+
+#[test]
 fn one_operation_and_no_more_is_taken() {
     let none = write("{}").unwrap_err().to_string();
     assert_eq!(
@@ -218,6 +239,7 @@ fn options_that_contradict_each_other_are_refused() {
         r#"{"txn":{"compare":[{"key":"a","target":"value","op":"equal","number":1}]}}"#,
         r#"{"txn":{"compare":[{"key":"a","target":"version","op":"equal","value":"1"}]}}"#,
         r#"{"set_multi":{"pairs":[]}}"#,
+        r#"{"compact":{"revision":1},"previous":true}"#,
     ] {
         assert_eq!(write(json).unwrap_err().code(), "bad_request", "{json}");
     }

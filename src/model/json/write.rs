@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::extensible::extensible;
-use super::{Encoding, FormError, GetForm, RangeForm};
+use super::{Encoding, FormError, GetForm, RangeForm, is_false};
 use crate::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::request::Op;
 use crate::request_op::Request as OneOf;
@@ -50,6 +50,9 @@ extensible! {
     /// The body of `POST /write`: a [`WriteForm`] and all newer fields.
     #[serde(deny_unknown_fields)]
     pub struct WriteBody {
+        /// Return the keys that each put and delete replaces or deletes. This needs permission to read them.
+        #[serde(default, skip_serializing_if = "is_false")]
+        pub previous: bool,
         /// Apply the write twice. This field exists only in builds with the `next-version` feature, which
         /// upgrade tests use in place of a future release.
         #[cfg(feature = "next-version")]
@@ -224,15 +227,56 @@ impl WriteBody {
         if self.runs_twice {
             return Ok(Request { runs_twice: true, ..Self { runs_twice: false, ..self }.into_request()? });
         }
-        self.into_form().into_request()
+        let previous = self.previous;
+        if previous && self.compact.is_some() {
+            return Err(FormError::field("previous", "cannot be combined with compact"));
+        }
+        let mut request = self.into_form().into_request()?;
+        if previous {
+            set_prev_kv(&mut request, true);
+        }
+        Ok(request)
     }
 
-    /// Converts a request to its JSON body.
+    /// Converts a request to its JSON body. If any put or delete has `prev_kv`, the body asks for the
+    /// previous values of all.
     ///
     /// # Errors
     /// Those of [`WriteForm::from_request`].
     pub fn from_request(request: &Request, encoding: Encoding) -> Result<Self, FormError> {
-        WriteForm::from_request(request, encoding).map(Self::from)
+        let previous = matches!(&request.op, Some(Op::Txn(txn)) if txn.any(&has_prev_kv));
+        if !previous {
+            return WriteForm::from_request(request, encoding).map(Self::from);
+        }
+        let mut plain = request.clone();
+        set_prev_kv(&mut plain, false);
+        Ok(Self { previous, ..WriteForm::from_request(&plain, encoding)?.into() })
+    }
+}
+
+fn has_prev_kv(op: &OneOf) -> bool {
+    match op {
+        OneOf::RequestPut(put) => put.prev_kv,
+        OneOf::RequestDeleteRange(delete) => delete.prev_kv,
+        OneOf::RequestRange(_) | OneOf::RequestTxn(_) => false,
+    }
+}
+
+/// Sets `prev_kv` in each put and delete. It skips nested transactions, which the JSON API does not support.
+fn set_prev_kv(request: &mut Request, prev_kv: bool) {
+    match &mut request.op {
+        Some(Op::Put(put)) => put.prev_kv = prev_kv,
+        Some(Op::DeleteRange(delete)) => delete.prev_kv = prev_kv,
+        Some(Op::Txn(txn)) => {
+            for op in txn.success.iter_mut().chain(&mut txn.failure) {
+                match &mut op.request {
+                    Some(OneOf::RequestPut(put)) => put.prev_kv = prev_kv,
+                    Some(OneOf::RequestDeleteRange(delete)) => delete.prev_kv = prev_kv,
+                    _ => {}
+                }
+            }
+        }
+        _ => {}
     }
 }
 

@@ -8,7 +8,8 @@ use super::{Encoding, FormError, KeyValueForm};
 use crate::reply::Outcome;
 use crate::response_op::Response;
 use crate::{
-    DeleteRangeResponse, PutResponse, RangeResponse, Reply, ResponseOp, Revision, TxnResponse, signed,
+    DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, Reply, ResponseOp, Revision, TxnResponse,
+    signed,
 };
 
 extensible! {
@@ -28,7 +29,12 @@ extensible! {
     }
 
     /// The answer of `POST /write`: a [`WriteReplyForm`] and all newer fields.
-    pub struct WriteReplyBody {}
+    pub struct WriteReplyBody {
+        /// One list for each of `results`: the keys that the operation replaced or deleted, as they were
+        /// before. It is set only if the request has `previous`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub previous: Option<Vec<Vec<KeyValueForm>>>,
+    }
 }
 
 /// The result of one operation.
@@ -62,12 +68,54 @@ fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok
 }
 
 impl WriteReplyBody {
+    /// Converts `reply` to its JSON body, for a request that has `previous`.
+    ///
+    /// # Errors
+    /// Those of [`WriteReplyForm::new`].
+    pub fn with_previous(reply: &Reply, encoding: Encoding) -> Result<Self, FormError> {
+        let lists = match &reply.outcome {
+            Some(Outcome::Put(put)) => vec![put.prev_kv.as_slice()],
+            Some(Outcome::DeleteRange(delete)) => vec![delete.prev_kvs.as_slice()],
+            _ => reply.responses().iter().map(previous_of).collect(),
+        };
+        let previous = lists
+            .into_iter()
+            .enumerate()
+            .map(|(index, kvs)| KeyValueForm::list(kvs, encoding, &format_args!("previous[{index}]")));
+        let previous = Some(previous.collect::<Result<_, _>>()?);
+        Ok(Self { previous, ..WriteReplyForm::new(reply, encoding)?.into() })
+    }
+
     /// Decodes the JSON body into the reply to a transaction.
     ///
     /// # Errors
     /// If a field is invalid. The error names the field.
-    pub fn into_reply(self, encoding: Encoding) -> Result<Reply, FormError> {
-        self.into_form().into_reply(encoding)
+    pub fn into_reply(mut self, encoding: Encoding) -> Result<Reply, FormError> {
+        let previous = self.previous.take();
+        let mut reply = self.into_form().into_reply(encoding)?;
+        let (Some(previous), Some(Outcome::Txn(txn))) = (previous, &mut reply.outcome) else {
+            return Ok(reply);
+        };
+        if previous.len() != txn.responses.len() {
+            return Err(FormError::field("previous", "does not have one list for each result"));
+        }
+        for (index, (kvs, op)) in previous.into_iter().zip(&mut txn.responses).enumerate() {
+            let mut kvs = KeyValueForm::into_list(kvs, encoding, &format_args!("previous[{index}]"))?;
+            match &mut op.response {
+                Some(Response::ResponsePut(put)) => put.prev_kv = kvs.pop(),
+                Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs = kvs,
+                _ => {}
+            }
+        }
+        Ok(reply)
+    }
+}
+
+fn previous_of(op: &ResponseOp) -> &[KeyValue] {
+    match &op.response {
+        Some(Response::ResponsePut(put)) => put.prev_kv.as_slice(),
+        Some(Response::ResponseDeleteRange(delete)) => &delete.prev_kvs,
+        _ => &[],
     }
 }
 
@@ -110,7 +158,7 @@ impl OpResultForm {
             Some(Response::ResponsePut(_)) => Self::Put {},
             Some(Response::ResponseDeleteRange(deleted)) => Self::deleted(deleted),
             Some(Response::ResponseRange(range)) => {
-                Self::Range { kvs: KeyValueForm::list(&range.kvs, encoding)?, more: range.more }
+                Self::Range { kvs: KeyValueForm::list(&range.kvs, encoding, &"kvs")?, more: range.more }
             }
             Some(Response::ResponseTxn(_)) | None => {
                 return Err(FormError::field(
@@ -136,7 +184,7 @@ impl OpResultForm {
                 })
             }
             Self::Range { kvs, more } => {
-                let kvs = KeyValueForm::into_list(kvs, encoding)?;
+                let kvs = KeyValueForm::into_list(kvs, encoding, &"kvs")?;
                 Response::ResponseRange(RangeResponse { kvs, more, ..RangeResponse::default() })
             }
         };
