@@ -31,6 +31,7 @@ mod error;
 mod gateway;
 mod history;
 pub mod home;
+mod key_options;
 mod known_clusters;
 mod lease;
 mod login;
@@ -80,6 +81,7 @@ pub use watch::{Changes, Watch};
 
 use self::address::Targets;
 use self::cluster_pin::PinnedCluster;
+use self::key_options::Unsupported;
 use self::request::{Call, Deadline, Http, Repeat, RetryBudget};
 use self::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionPool, SessionSlot};
 use crate::tls::{Connector, TlsFiles};
@@ -302,13 +304,17 @@ impl KvClient {
 
     /// Reads one page of a range, linearizably: at most [`limits::RANGE_MAX_KEYS`] keys.
     ///
+    /// The reply's `count` is always 0, because counting for each page would make paging quadratic. Use
+    /// [`Self::count`] instead.
+    ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn range(&self, range: KeyRange) -> Result<ReadReply, ClientError> {
         self.read(range.into()).await
     }
 
-    /// Runs any read that the HTTP API can express.
+    /// Runs any read that the HTTP API can express, which excludes sorting and filters by revision. The
+    /// reply's `count` is 0 unless the request has `count_only`, as [`Self::count`] explains.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -344,7 +350,8 @@ impl KvClient {
     async fn send_read(&self, form: &ReadBody, deadline: Deadline) -> Result<ReadReply, ClientError> {
         let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
         let call = Call { is_local: form.consistency == Consistency::Stale, ..call };
-        let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
+        let explain = |error| if form.count_only { Unsupported::Count.explain(error) } else { error };
+        let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await.map_err(explain)?;
         self.note_revision(reply.revision);
         Ok(reply)
     }
@@ -452,6 +459,9 @@ impl KvClient {
     }
 
     /// Runs a transaction: evaluates its comparisons, and then runs one of its two lists of operations.
+    ///
+    /// If any put or delete has `prev_kv`, all of them return their previous values, and need permission to
+    /// read their keys. [`Self::get_and_put`] lists the errors that this adds.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -564,7 +574,8 @@ impl KvClient {
             call.attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
             call.probes_first = true;
         }
-        let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await?;
+        let explain = |error| if form.previous { Unsupported::Previous.explain(error) } else { error };
+        let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await.map_err(explain)?;
         self.note_revision(reply.revision.into());
         Ok(reply)
     }

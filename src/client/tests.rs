@@ -3,6 +3,7 @@
 mod cancellation;
 mod clusters;
 mod failover;
+mod key_options;
 mod watches;
 
 use std::collections::VecDeque;

@@ -3,6 +3,7 @@
 mod connections;
 mod discovery;
 mod etcd_clients;
+mod key_options;
 mod large_requests;
 mod outcomes;
 mod revision_times;
