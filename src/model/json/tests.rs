@@ -201,6 +201,13 @@ fn previous_values_that_do_not_match_the_results_are_refused() {
 }
 
 #[test]
+fn read_of_an_earlier_revision_in_a_transaction_is_refused() {
+    let request = Request::all(vec![RangeRequest { revision: 2, ..RangeRequest::get("a") }.into()]);
+    let error = WriteBody::from_request(&request, Encoding::Utf8).unwrap_err();
+    assert!(error.to_string().starts_with("range.revision is not supported"), "{error}");
+}
+
+#[test]
 fn one_operation_and_no_more_is_taken() {
     let none = write("{}").unwrap_err().to_string();
     assert_eq!(

@@ -527,6 +527,12 @@ impl OpForm {
             Some(OneOf::RequestRange(range)) if *range == RangeRequest::get(range.key.clone()) => {
                 Self::Get(GetForm { key: encoding.encode(&range.key, &"get.key")? })
             }
+            Some(OneOf::RequestRange(range)) if range.at_revision().is_some() => {
+                return Err(FormError::field(
+                    "range.revision",
+                    "is not supported in a transaction of the JSON API",
+                ));
+            }
             Some(OneOf::RequestRange(range)) => Self::Range(RangeForm::new(range, encoding)?),
             _ => return Err(FormError::field("an operation", "is not supported by the JSON API")),
         })
