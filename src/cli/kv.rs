@@ -35,28 +35,22 @@ pub(super) async fn put(
             value
         }
     };
-    let granted = match args.ttl {
-        Some(ttl_s) => Some(client.grant_lease(ttl_s, None).await?),
-        None => None,
-    };
-    let lease = granted.as_ref().map(|granted| granted.lease).or(args.lease).unwrap_or(0);
-    let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
     let absent =
         args.if_absent.then(|| Compare::new(key.clone(), CompareResult::Equal, TargetUnion::Version(0)));
-    let txn = TxnRequest { compare: Vec::from_iter(absent), success: vec![put.into()], failure: Vec::new() };
-    let result = match client.txn(txn).await {
-        Ok(reply) if reply.succeeded() => Ok(reply),
-        Ok(_) => Err(CliError::KeyExists { key: readable(&key) }),
-        Err(error) => Err(explain_id(error, args.lease.unwrap_or(0)).into()),
+    let compare = Vec::from_iter(absent);
+    let given = args.lease.unwrap_or(0);
+    let (reply, granted) = if let Some(ttl_s) = args.ttl {
+        let (reply, granted) = client.put_with_ttl_if(compare, &key, value, ttl_s).await?;
+        (reply, Some(granted))
+    } else {
+        let put = PutRequest { lease: given.cast_signed(), ..PutRequest::new(key.clone(), value) };
+        let txn = TxnRequest { compare, success: vec![put.into()], failure: Vec::new() };
+        (client.txn(txn).await.map_err(|error| explain_id(error, given))?, None)
     };
-    // If the put failed, revoke the lease that was granted for `--ttl`, but only if the put was definitely
-    // refused. If its outcome is unknown, the put may have succeeded, and revoking would delete the key. If
-    // the cluster is unavailable, revoking would only wait for it.
-    let is_refused = |error: &CliError| !matches!(error.exit(), Exit::OutcomeUnknown | Exit::Unavailable);
-    if granted.is_some() && result.as_ref().is_err_and(is_refused) {
-        client.revoke_lease(lease).await.ok();
+    if !reply.succeeded() {
+        return Err(CliError::KeyExists { key: readable(&key) });
     }
-    let reply = result?;
+    let lease = granted.map_or(given, |granted| granted.lease);
     if terminal.is_json() {
         terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
     } else {

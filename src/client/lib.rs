@@ -52,6 +52,7 @@ pub mod token;
 mod unix_socket;
 #[doc(hidden)]
 pub mod unreached;
+mod update;
 mod usage;
 mod users;
 mod watch;
@@ -72,7 +73,7 @@ pub use any_connector::{AnyConnector, AnyStream};
 pub use backup::{BackupBody, BackupFormat};
 pub use environment::EnvError;
 pub use error::{BuildError, ClientError, Effect};
-pub use lease::Held;
+pub use lease::{Held, Lease, Lock, Registration};
 pub use login::Login;
 pub use mirror::{Mirror, View};
 #[doc(hidden)]
@@ -162,6 +163,7 @@ const _: () = {
     );
     const fn is_shareable<T: Send + Sync + Unpin>() {}
     is_shareable::<(KvClient, Watch, BackupBody, Mirror<Bytes>, View<Bytes>)>();
+    is_shareable::<(Held, Lease, Lock, Registration)>();
 };
 
 /// The outcome of deleting a range.

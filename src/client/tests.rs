@@ -4,6 +4,7 @@ mod cancellation;
 mod clusters;
 mod failover;
 mod key_options;
+mod leases;
 mod watches;
 
 use std::collections::VecDeque;

@@ -1,0 +1,278 @@
+//! The queue of a lock or election, and [`Held`], a place at its front.
+//!
+//! To compete for the lock or election `NAME`, a client puts a key with a lease under `NAME/`. These keys
+//! form a queue, and the client with the oldest key holds the lock or is the leader. etcd's clients use the
+//! same layout, so they can compete for a lock with this client.
+
+use std::time::Duration;
+
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::{Compare, KeyRange, KeyValue, Revision, TxnRequest, next_key};
+use bytes::Bytes;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::owned::OwnedLease;
+use super::renewal::Renewal;
+use super::{RETRY_PAUSE, leased_put};
+use crate::{ClientError, KvClient};
+
+/// A lock or leadership whose lease is renewed only while [`Held::lost`] is awaited. If it is dropped, the
+/// lock stays taken until the lease expires.
+///
+/// New code should use [`Lock`](crate::Lock), which renews itself, and is released when it is dropped.
+pub struct Held {
+    pub(super) renewal: Renewal,
+    /// This client's key in the lock's queue: the lock's name, a slash, and the lease ID in hex.
+    pub key: Bytes,
+    /// The revision at which `key` was created. It determines this client's position in the lock's queue.
+    pub created: Revision,
+    /// The task that waits for the deletion of `key`. It outlives a cancelled call of `lost`.
+    deletion: JoinSet<ClientError>,
+}
+
+impl KvClient {
+    /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is
+    /// stored in this client's key in the queue for `name`, where other clients can read it. New code should
+    /// call [`KvClient::lock`] or [`KvClient::campaign`], whose lease renews itself.
+    ///
+    /// The wait continues through an outage, but fails if the cluster goes through a disaster recovery. The
+    /// client keeps its place in the queue if its lease survives the outage, and otherwise queues again. If
+    /// the call fails or is cancelled, the client leaves the queue in the background.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`]. An outage is an error only if this call has no lease yet and the client has never
+    /// seen a revision, because the client's addresses may then be wrong.
+    pub async fn hold(
+        &self,
+        name: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl_s: u64,
+    ) -> Result<Held, ClientError> {
+        let name = name.into();
+        let value = value.into();
+        let mut lease = OwnedLease::new(self, None);
+        loop {
+            match self.hold_or_resume(&name, &value, ttl_s, &mut lease.id, std::future::pending()).await {
+                Ok(held) => {
+                    lease.disown();
+                    return Ok(held.expect("the wait is never given up"));
+                }
+                Err(error) if self.tries_again_after(&error, lease.id) => {}
+                Err(error) => return Err(error),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Like [`KvClient::hold`], but stops waiting when `give_up` completes. If another client holds `name` at
+    /// that time, this client leaves the queue and returns the holder's key as `Ok(Err(..))`. If `name` is
+    /// free, this client takes it even if `give_up` is ready at once.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets
+    /// [`ClientError::OutOfQueue`], or the error of the renewal.
+    pub async fn hold_unless(
+        &self,
+        name: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl_s: u64,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Result<Held, KeyValue>, ClientError> {
+        let mut lease = OwnedLease::new(self, None);
+        let held = self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut lease.id, give_up).await?;
+        lease.disown();
+        Ok(held)
+    }
+
+    /// Like [`KvClient::hold_unless`], but can be resumed after an error or a cancellation. The call stores
+    /// its lease's ID in `lease`, and another call with that ID keeps the same position in the queue. Queuing
+    /// again with a new lease would instead leave the old key blocking `name` until the old lease expired.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`KvClient::hold_unless`].
+    pub async fn hold_or_resume(
+        &self,
+        name: &[u8],
+        value: &Bytes,
+        ttl_s: u64,
+        lease: &mut Option<u64>,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Result<Held, KeyValue>, ClientError> {
+        let mut held = Box::pin(self.enqueue(name, value.clone(), ttl_s, lease)).await?;
+        let own = held.key.clone();
+        let other_holder = async {
+            give_up.await;
+            self.holder(name).await.map(|holder| holder.filter(|holder| holder.key != own)).transpose()
+        };
+        let holder = tokio::select! {
+            turn = Box::pin(self.renew_until_turn(name, &mut held)) => return turn.map(|()| Ok(held)),
+            Some(holder) = Box::pin(other_holder) => holder?,
+        };
+        // Ignore a failed release: this client's key still leaves the queue when its lease expires.
+        held.release().await.ok();
+        Ok(Err(holder))
+    }
+
+    /// Returns the key of the client that holds the lock or leadership `name`, if any client does.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn holder(&self, name: &[u8]) -> Result<Option<KeyValue>, ClientError> {
+        self.find_in_queue(name, |created| Some(-created)).await
+    }
+
+    /// Puts this client's key in the queue for the lock `name`, without waiting for the lock. If `id` names a
+    /// lease that still exists, the client keeps that lease and its position in the queue. Otherwise it gets
+    /// a new lease, and stores the lease's ID in `id`.
+    async fn enqueue(
+        &self,
+        name: &[u8],
+        value: Bytes,
+        ttl_s: u64,
+        id: &mut Option<u64>,
+    ) -> Result<Held, ClientError> {
+        let earlier = *id;
+        let renewal = Renewal::resume_or_grant(self, ttl_s, id).await?;
+        let key = Bytes::from([name, format!("/{:x}", renewal.id).as_bytes()].concat());
+        let entered = self.txn(leased_put(&key, value, renewal.id)).await?;
+        let existing = if earlier == *id { self.get(key.clone()).await? } else { None };
+        let created = Revision::from(existing.map_or(entered.revision, |kv| kv.create_revision));
+        Ok(Held { renewal, key, created, deletion: JoinSet::new() })
+    }
+
+    async fn renew_until_turn(&self, name: &[u8], held: &mut Held) -> Result<(), ClientError> {
+        let (key, created) = (held.key.clone(), held.created);
+        let turn = async {
+            loop {
+                match self.await_turn(name, key.clone(), created).await {
+                    Err(error @ ClientError::OutOfQueue { .. }) => return Err(error),
+                    // Keep waiting during an outage. The wait ends if the lease renewals, which run
+                    // concurrently, fail for too long.
+                    Err(error) if error.is_unavailable() && !error.is_after_recovery() => {}
+                    turn => return turn,
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            // Poll the lease renewal first. If it fails just as this client reaches the front of the queue,
+            // the lease may have expired, so the client must not take the lock.
+            biased;
+            lost = held.renewal.keep_alive(Duration::ZERO) => return Err(lost),
+            turn = Box::pin(turn) => turn?,
+        }
+        // Renew now if a renewal is due, as it may be after an outage. Otherwise the caller would begin its
+        // work with a lease that is about to expire.
+        if held.renewal.is_due() {
+            held.renewal.renew(Duration::ZERO).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `own`, this client's key, is the oldest key in the queue for `name`.
+    async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<(), ClientError> {
+        let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
+        while let Some(before) = self.find_in_queue(name, newest_before).await? {
+            self.await_end_of(&before.key, before.create_revision.into()).await?;
+        }
+        // All older keys are gone and cannot come back. So this client holds the lock, provided that its own
+        // key still exists.
+        match self.get(own.clone()).await? {
+            Some(kv) if kv.create_revision == i64::from(created) => Ok(()),
+            _ => Err(ClientError::OutOfQueue { key: own }),
+        }
+    }
+
+    /// Calls `rank` with the create revision of each key in the queue for `name`, and returns the key with
+    /// the highest result. Keys for which `rank` returns `None` are skipped.
+    async fn find_in_queue(
+        &self,
+        name: &[u8],
+        rank: impl Fn(i64) -> Option<i64>,
+    ) -> Result<Option<KeyValue>, ClientError> {
+        let mut range = KeyRange::prefix([name, b"/"].concat());
+        let mut best = None::<KeyValue>;
+        loop {
+            let page = self.range(range.clone()).await?;
+            let next = page.range.kvs.last().map(|kv| next_key(&kv.key));
+            let ranked = page.range.kvs.into_iter().filter(|kv| rank(kv.create_revision).is_some());
+            best = best.into_iter().chain(ranked).max_by_key(|kv| rank(kv.create_revision));
+            match next {
+                Some(next) if page.range.more => range.key = next,
+                _ => return Ok(best),
+            }
+        }
+    }
+}
+
+impl Held {
+    /// The id of the lease.
+    pub fn lease(&self) -> u64 {
+        self.renewal.id
+    }
+
+    /// The earliest time at which the lease can expire, unless it is renewed.
+    pub fn ends_at(&self) -> Instant {
+        self.renewal.ends.instant()
+    }
+
+    /// Keeps renewing the lease, and returns only when the lock is lost: a renewal has failed, the lock's key
+    /// was deleted, or the cluster went through a disaster recovery. The returned error says which.
+    ///
+    /// The future can be dropped at any time. A renewal that is in flight then continues, and the next call
+    /// takes its result.
+    pub async fn lost(&mut self) -> ClientError {
+        self.lost_but_for(Duration::ZERO).await
+    }
+
+    /// Like [`Held::lost`], but gives advance warning: if renewals keep failing, it returns while the lease
+    /// still has the time `left` to live. The caller can use that time to stop the work that needs the lease.
+    ///
+    /// There is no advance warning if the cluster reports that the lease or the key is gone. Nor is there one
+    /// after a disaster recovery of the cluster, which may have lost the key.
+    pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
+        loop {
+            if self.deletion.is_empty() {
+                self.deletion.spawn(self.renewal.client.clone().loss_of(self.key.clone(), self.created));
+            }
+            let ended = tokio::select! {
+                error = self.renewal.keep_alive(left) => return error,
+                ended = self.deletion.join_next() => ended,
+            };
+            // The task has no result if an earlier call has started it on a runtime that is gone.
+            if let Some(Ok(error)) = ended {
+                self.renewal.end();
+                return error;
+            }
+        }
+    }
+
+    /// Replaces the value of this client's key in the lock or election. Returns `false`, and changes nothing,
+    /// if the client has lost that key.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
+        let put = leased_put(&self.key, value, self.lease());
+        let txn = TxnRequest { compare: vec![fence(&self.key, self.created)], ..put };
+        Ok(self.renewal.client.txn(txn).await?.succeeded())
+    }
+
+    /// Releases the lock or leadership by revoking its lease.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`]. After an error, the lease still expires by itself.
+    pub async fn release(self) -> Result<(), ClientError> {
+        self.renewal.client.revoke_lease(self.lease()).await.map(drop)
+    }
+}
+
+/// Returns a comparison that is true only while the holder's `key`, which was created at `created`, is in the
+/// queue.
+pub(super) fn fence(key: &Bytes, created: Revision) -> Compare {
+    Compare::new(key.clone(), CompareResult::Equal, TargetUnion::CreateRevision(created.into()))
+}

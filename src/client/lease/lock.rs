@@ -1,0 +1,187 @@
+//! [`Lock`], the front of a lock's queue on a lease that renews itself.
+
+use aspen_model::{Compare, PutRequest, Reply, RequestOp, Revision, TxnRequest};
+use bytes::Bytes;
+
+use super::held::{Held, fence};
+use super::kept::Lease;
+use super::{is_lease_gone, leased_put};
+use crate::{ClientError, KvClient};
+
+/// A lock or leadership that this client holds. [`KvClient::lock`] and [`KvClient::campaign`] wait for one.
+///
+/// Its lease renews itself while this handle lives. Dropping the handle releases the lock in the background.
+/// A program that is about to exit awaits [`Lock::release`] instead, because background work ends with the
+/// runtime, and the lock would stay taken for its time to live.
+///
+/// # Fencing
+///
+/// A process can be paused at any point, lose the lock, and continue as if it still held it. So await
+/// [`Lock::lost`] beside the work to stop it in time, and also have each write checked where it is applied.
+/// In Aspen, use [`Lock::put`] or [`Lock::write`]. To another system, send [`Lock::token`].
+///
+/// ```no_run
+/// # use aspen_client::{ClientError, KvClient};
+/// # async fn build_report() -> String { String::new() }
+/// # async fn example(client: KvClient) -> Result<(), ClientError> {
+/// let lock = client.lock("/app/locks/report", 10).await?;
+/// let report = tokio::select! {
+///     reason = lock.lost() => return Err(reason),
+///     report = build_report() => report,
+/// };
+/// lock.put("/app/report", report).await?;
+/// lock.release().await
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "the lock is released when this is dropped"]
+pub struct Lock {
+    lease: Lease,
+    key: Bytes,
+    token: Revision,
+}
+
+impl KvClient {
+    /// Acquires the lock `name`, and waits as long as that takes. Waiters get the lock in the order of their
+    /// arrival. It is the same lock as that of [`KvClient::hold`], `aspen lock` and etcd's clients.
+    ///
+    /// If the process dies, the lock passes on after `ttl_s` seconds. With 10 s or more, it survives the
+    /// failure of a member. Store nothing else under the prefix `NAME/`, because any older key there blocks
+    /// the lock.
+    ///
+    /// The wait continues through an outage. To limit it, cancel the call, for example with
+    /// [`tokio::time::timeout`]. The client then leaves the queue.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`]. The wait fails after a disaster recovery of the cluster. An outage is an error
+    /// only if the client has never reached the cluster, because its addresses may then be wrong.
+    pub async fn lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Lock, ClientError> {
+        self.campaign(name, Bytes::new(), ttl_s).await
+    }
+
+    /// Waits until this client leads the election `name`. An election is a [lock](KvClient::lock) with a
+    /// value that others read with [`KvClient::holder`], such as the leader's address.
+    ///
+    /// ```no_run
+    /// # use aspen_client::{ClientError, KvClient, Lock};
+    /// # async fn lead(_: &Lock) {}
+    /// # async fn example(client: KvClient) -> Result<(), ClientError> {
+    /// loop {
+    ///     let leadership = client.campaign("/app/leader", "10.0.0.1:8080", 10).await?;
+    ///     tokio::select! {
+    ///         reason = leadership.lost() => eprintln!("no longer the leader: {reason}"),
+    ///         () = lead(&leadership) => return leadership.release().await,
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`KvClient::lock`].
+    pub async fn campaign(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl_s: u64,
+    ) -> Result<Lock, ClientError> {
+        let Held { renewal, key, created, .. } = self.hold(name.as_ref().to_vec(), value, ttl_s).await?;
+        let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), created));
+        Ok(Lock { lease, key, token: created })
+    }
+}
+
+impl Lock {
+    /// The fencing token, which is higher for each later holder of the lock. Send it with each write to
+    /// another system. That system must refuse a token that is lower than the highest that it has seen.
+    pub fn token(&self) -> Revision {
+        self.token
+    }
+
+    /// This client's key in the lock's queue: the lock's name, a slash, and the lease ID in hex.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// A comparison that is true only while this client holds the lock, for a [transaction](KvClient::txn)
+    /// that has other comparisons too.
+    pub fn fence(&self) -> Compare {
+        fence(&self.key, self.token)
+    }
+
+    /// Sets a key, but only if this client still holds the lock when the cluster applies the write. The key
+    /// outlives the lock.
+    ///
+    /// # Errors
+    /// Those of [`Lock::write`].
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
+        self.write(vec![PutRequest::new(key.as_ref().to_vec(), value).into()]).await
+    }
+
+    /// Runs several operations at one revision, but only if this client still holds the lock at that
+    /// revision.
+    ///
+    /// ```no_run
+    /// # async fn example(lock: aspen_client::Lock) -> Result<(), aspen_client::ClientError> {
+    /// use aspen_model::{DeleteRangeRequest, KeyRange, PutRequest};
+    ///
+    /// let take = DeleteRangeRequest::from(KeyRange::key("/app/queued/17"));
+    /// lock.write(vec![take.into(), PutRequest::new("/app/done/17", "ok").into()]).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::OutOfQueue`] if the lock is lost, in which case nothing was written. For the others,
+    /// see [`ClientError`].
+    pub async fn write(&self, operations: Vec<RequestOp>) -> Result<Reply, ClientError> {
+        let txn = TxnRequest { compare: vec![self.fence()], success: operations, failure: Vec::new() };
+        let reply = self.lease.client.txn(txn).await?;
+        if reply.succeeded() { Ok(reply) } else { Err(self.lease.lose(self.out_of_queue())) }
+    }
+
+    /// Replaces the value that was given to [`KvClient::campaign`].
+    ///
+    /// # Errors
+    /// Those of [`Lock::write`].
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
+        self.write(leased_put(&self.key, value, self.lease.id()).success).await
+    }
+
+    /// Waits until the lock is lost or may soon be, and returns the reason. The lock is kept whether or not
+    /// this is awaited, and the future can be dropped at any time.
+    ///
+    /// If renewals fail, this returns before another client can get the lock, as [`Lease::lost`] describes.
+    /// If another client deletes the lock's key or revokes its lease, a watch reports that at once, as
+    /// [`ClientError::OutOfQueue`]. A loss is final: stop the work, drop this handle, and acquire the lock
+    /// again.
+    pub async fn lost(&self) -> ClientError {
+        self.explain(self.lease.lost().await)
+    }
+
+    /// Checks the lock without waiting, and without a request, like [`Lease::check`]. It does not replace
+    /// [fencing](Lock#fencing).
+    ///
+    /// # Errors
+    /// The reason that [`Lock::lost`] would return now.
+    pub fn check(&self) -> Result<(), ClientError> {
+        self.lease.check().map_err(|reason| self.explain(reason))
+    }
+
+    /// Releases the lock or leadership. It succeeds too if the lock was already lost.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. After an error, the lock still expires by itself.
+    pub async fn release(self) -> Result<(), ClientError> {
+        self.lease.revoke().await
+    }
+
+    /// Gives the end of the lease the same error, whether a renewal or the watch has noticed it first.
+    fn explain(&self, reason: ClientError) -> ClientError {
+        if is_lease_gone(&reason) { self.out_of_queue() } else { reason }
+    }
+
+    fn out_of_queue(&self) -> ClientError {
+        ClientError::OutOfQueue { key: self.key.clone() }
+    }
+}

@@ -1,0 +1,157 @@
+//! [`Registration`], a key that a task puts again whenever it may be gone.
+
+use std::time::Duration;
+
+use aspen_model::Revision;
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::owned::OwnedLease;
+use super::renewal::Renewal;
+use super::{RETRY_PAUSE, leased_put};
+use crate::{ClientError, KvClient};
+
+/// A key that exists while this process lives, such as its entry in a directory of services.
+/// [`KvClient::register`] makes one.
+///
+/// If the key expires during an outage or a pause of the process, or if another client deletes it, a
+/// background task puts it again. Dropping the handle deletes the key in the background. A program that is
+/// about to exit awaits [`Registration::deregister`] instead, because background work ends with the runtime,
+/// and the key would stay for its time to live.
+///
+/// ```no_run
+/// # async fn serve() {}
+/// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
+/// let registration = client.register("/app/servers/berlin", "10.0.0.1:8080", 10).await?;
+/// tokio::select! {
+///     reason = registration.ended() => Err(reason),
+///     () = serve() => registration.deregister().await,
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "the key is deleted when this is dropped"]
+pub struct Registration {
+    client: KvClient,
+    /// Why the registration has ended. Dropping this receiver makes the task revoke its lease and return.
+    end: watch::Receiver<Option<ClientError>>,
+    task: JoinHandle<Result<(), ClientError>>,
+}
+
+/// The state of a registration's task.
+struct Registrant {
+    client: KvClient,
+    key: Bytes,
+    value: Bytes,
+    ttl_s: u64,
+    lease: OwnedLease,
+}
+
+impl KvClient {
+    /// Sets a key, and keeps it in existence while the returned handle lives. If the process dies, the key
+    /// expires after `ttl_s` seconds.
+    ///
+    /// Give each process a key of its own. A registration excludes no other: it overwrites the key, and
+    /// leaves a later writer's value alone until the key is deleted or must be put again after an outage.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`]. The call waits through an outage, unless the client has never reached the
+    /// cluster.
+    pub async fn register(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl_s: u64,
+    ) -> Result<Registration, ClientError> {
+        let (key, value) = (Bytes::copy_from_slice(key.as_ref()), value.into());
+        let lease = OwnedLease::new(self, None);
+        let mut registrant = Registrant { client: self.clone(), key, value, ttl_s, lease };
+        let entered = Box::pin(registrant.enter()).await?;
+        let (report, end) = watch::channel(None);
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                reason = Box::pin(registrant.stay(entered)) => drop(report.send(Some(reason))),
+                () = report.closed() => {}
+            }
+            registrant.lease.revoke().await
+        });
+        Ok(Registration { client: self.clone(), end, task })
+    }
+}
+
+impl Registration {
+    /// Waits until the registration has ended permanently, and returns the reason. The future can be dropped
+    /// at any time, and need not be awaited.
+    ///
+    /// An outage never ends a registration. An error that waiting cannot resolve does, such as a withdrawn
+    /// permission. So does a disaster recovery of the cluster, after which the program must build a new
+    /// client.
+    pub async fn ended(&self) -> ClientError {
+        let mut end = self.end.clone();
+        let reason = end.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        reason.unwrap_or_else(|| without_task(&self.client))
+    }
+
+    /// Ends the registration, and deletes its key.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. After an error, the key still expires by itself.
+    pub async fn deregister(self) -> Result<(), ClientError> {
+        drop(self.end);
+        self.task.await.unwrap_or_else(|_| Err(without_task(&self.client)))
+    }
+}
+
+fn without_task(client: &KvClient) -> ClientError {
+    client.unanswered(Duration::ZERO, "the runtime of the registration has shut down")
+}
+
+impl Registrant {
+    /// Puts the key, and waits through outages. Returns the key's lease and its create revision.
+    async fn enter(&mut self) -> Result<(Renewal, Revision), ClientError> {
+        loop {
+            match self.enter_once().await {
+                Err(error) => self.pause_after(error).await?,
+                entered => return entered,
+            }
+        }
+    }
+
+    /// Keeps a lease that has survived, so that readers never see the key disappear needlessly.
+    async fn enter_once(&mut self) -> Result<(Renewal, Revision), ClientError> {
+        let renewal = Renewal::resume_or_grant(&self.client, self.ttl_s, &mut self.lease.id).await?;
+        let put = self.client.txn(leased_put(&self.key, self.value.clone(), renewal.id)).await?;
+        // The key may be older than this put, for example if the process has restarted.
+        let found = self.client.get(self.key.clone()).await?;
+        Ok((renewal, found.map_or(put.revision, |kv| kv.create_revision).into()))
+    }
+
+    /// Keeps the key in existence, until an error that waiting cannot resolve.
+    async fn stay(&mut self, (mut renewal, mut created): (Renewal, Revision)) -> ClientError {
+        loop {
+            let reason = tokio::select! {
+                reason = renewal.keep_alive(Duration::ZERO) => reason,
+                reason = self.client.clone().loss_of(self.key.clone(), created) => reason,
+            };
+            let again = async {
+                self.pause_after(reason).await?;
+                self.enter().await
+            };
+            (renewal, created) = match again.await {
+                Ok(entered) => entered,
+                Err(error) => return error,
+            };
+        }
+    }
+
+    /// Pauses before the next attempt, or returns `error` if another attempt cannot help.
+    async fn pause_after(&self, error: ClientError) -> Result<(), ClientError> {
+        if !self.client.tries_again_after(&error, self.lease.id) {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Changes a value that other clients change too, by a compare-and-swap.
+//!
+//! # Invariants
+//!
+//! Only a failed comparison is retried, because only that proves that the write had no effect.
+
+use std::time::Duration;
+
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::json::ErrorBody;
+use aspen_model::{Compare, KeyValue, KvError, PutRequest, TxnRequest};
+use backon::{BackoffBuilder, ExponentialBuilder};
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::request::Deadline;
+use super::{ClientError, KvClient};
+
+/// Pause after the first failed comparison, which is about the time of one write. It doubles with each
+/// further one.
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+
+/// Longest pause, before jitter is added. It lets hundreds of writers take turns.
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+impl KvClient {
+    /// Replaces a key's value with a function of that value, without losing a concurrent change. Returns the
+    /// key as it was written.
+    ///
+    /// `change` gets the current value, or `None` if the key does not exist. If it returns `None`, nothing is
+    /// written, and the result is `None` too. If another client changes the key first, `change` is called
+    /// again after a pause, so it should have no side effects. The key keeps its lease, and so its time of
+    /// expiry.
+    ///
+    /// ```no_run
+    /// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
+    /// let add_one = |old: Option<&[u8]>| {
+    ///     let count: u64 = str::from_utf8(old.unwrap_or(b"0")).ok()?.parse().ok()?;
+    ///     Some((count + 1).to_string())
+    /// };
+    /// match client.update("/app/visits", add_one).await? {
+    ///     Some(written) => println!("counted at revision {}", written.mod_revision),
+    ///     None => println!("the key holds no number"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`]. If the [outcome is unknown](ClientError::is_outcome_unknown), the change may have
+    /// been applied once, and calling again may apply it twice. The same holds for a cancelled call. If the
+    /// key keeps changing for the client's whole timeout, the code is `contended`, and nothing was written.
+    pub async fn update<V: Into<Bytes>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<KeyValue>, ClientError> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let deadline = Deadline::after(self.inner.timeout);
+        let mut pauses = pauses();
+        while !deadline.has_passed() {
+            let old = self.get(key.clone()).await?;
+            let Some(value) = change(old.as_ref().map(|kv| &*kv.value)).map(Into::into) else {
+                return Ok(None);
+            };
+            // A key that does not exist compares as changed at revision 0.
+            let new = KeyValue { key: key.clone(), value, ..old.unwrap_or_default() };
+            if let Some(written) = self.swap(new).await? {
+                return Ok(Some(written));
+            }
+            tokio::time::sleep(pauses.next().expect("the pauses have no end")).await;
+        }
+        let error = Box::new(ErrorBody::from(&KvError::Contended { waited_ms: deadline.waited_ms() }));
+        let address = self.inner.http.addresses().swap_remove(0);
+        Err(ClientError::Refused { error, address, outcome_unknown: None })
+    }
+
+    /// Writes the value and the lease of `kv`, unless the key has changed since `kv.mod_revision`. Returns
+    /// the key as it was written.
+    async fn swap(&self, kv: KeyValue) -> Result<Option<KeyValue>, ClientError> {
+        let is_unchanged =
+            Compare::new(kv.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(kv.mod_revision));
+        let put = PutRequest { lease: kv.lease, ..PutRequest::new(kv.key.clone(), kv.value.clone()) };
+        let txn = TxnRequest { compare: vec![is_unchanged], success: vec![put.into()], failure: Vec::new() };
+        let reply = self.txn(txn).await?;
+        let create_revision = if kv.version == 0 { reply.revision } else { kv.create_revision };
+        let written =
+            KeyValue { create_revision, mod_revision: reply.revision, version: kv.version + 1, ..kv };
+        Ok(reply.succeeded().then_some(written))
+    }
+}
+
+fn pauses() -> impl Iterator<Item = Duration> {
+    ExponentialBuilder::new()
+        .with_min_delay(BACKOFF_MIN)
+        .with_max_delay(BACKOFF_MAX)
+        .with_jitter()
+        // The default seed is a constant, with which writers that have collided would collide again.
+        .with_jitter_seed(Uuid::new_v4().as_u64_pair().1)
+        .without_max_times()
+        .build()
+}
