@@ -1,4 +1,87 @@
-//! The client library: a cluster's key-value store over HTTP.
+//! The client of Aspen, a replicated key-value store. This service runs in several copies, and continues
+//! while members fail:
+//!
+//! ```no_run
+//! use std::convert::Infallible;
+//! use std::time::Duration;
+//!
+//! use aspen_client::{ClientError, KvClient, Lock, Mirror};
+//!
+//! /// Seconds after which a copy that has died loses its registration and its leadership.
+//! const TTL_S: u64 = 10;
+//!
+//! #[derive(serde::Deserialize)]
+//! struct Settings {
+//!     greeting: String,
+//! }
+//!
+//! #[tokio::main]
+//! pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let name = std::env::args().nth(1).ok_or("usage: service NAME")?;
+//!     let client = KvClient::from_env()?;
+//!     let settings = client.mirror_json::<Settings>("/app/settings/").await?;
+//!     let registration = client.register(format!("/app/copies/{name}"), "ready", TTL_S).await?;
+//!     let reason = tokio::select! {
+//!         reason = registration.ended() => reason,
+//!         Err(error) = greet(&client, &settings) => error,
+//!         Err(error) = lead(&client, &name) => error,
+//!     };
+//!     Err(reason.into())
+//! }
+//!
+//! /// Every copy greets visitors as the current settings say, and counts them in one shared key.
+//! async fn greet(client: &KvClient, settings: &Mirror<Settings>) -> Result<Infallible, ClientError> {
+//!     let add_one = |old: Option<&[u8]>| {
+//!         let count: u64 = str::from_utf8(old.unwrap_or(b"0")).ok()?.parse().ok()?;
+//!         Some((count + 1).to_string())
+//!     };
+//!     loop {
+//!         let view = settings.view();
+//!         let greeting = view.get("/app/settings/web").map_or("Hello", |web| &web.greeting);
+//!         match client.update("/app/visitors", add_one).await {
+//!             Ok(Some(count)) => println!("{greeting}, visitor {}", count.value.escape_ascii()),
+//!             Ok(None) => println!("/app/visitors holds no number"),
+//!             // The write may have been applied, so a retry could count this visitor twice.
+//!             Err(error) if error.is_outage() => println!("perhaps not counted: {error}"),
+//!             Err(error) => return Err(error),
+//!         }
+//!         tokio::time::sleep(Duration::from_millis(250)).await;
+//!     }
+//! }
+//!
+//! /// One copy at a time runs the job. If it loses the leadership, it stops the job and campaigns again.
+//! async fn lead(client: &KvClient, name: &str) -> Result<Infallible, ClientError> {
+//!     loop {
+//!         let leadership = client.campaign("/app/leader", name.to_owned(), TTL_S).await?;
+//!         tokio::select! {
+//!             reason = leadership.lost() => println!("no longer the leader: {reason}"),
+//!             Err(error) = report(&leadership, name) => println!("the job has failed: {error}"),
+//!         }
+//!     }
+//! }
+//!
+//! /// The cluster refuses these writes once the leadership has passed on, even if this process has not noticed.
+//! async fn report(leadership: &Lock, name: &str) -> Result<Infallible, ClientError> {
+//!     loop {
+//!         tokio::time::sleep(Duration::from_secs(1)).await;
+//!         leadership.put("/app/report", format!("by {name} with token {}", leadership.token())).await?;
+//!     }
+//! }
+//! ```
+//!
+//! | to do this | call |
+//! |---|---|
+//! | connect | [`KvClient::from_env`], or [`KvClient::builder`] |
+//! | read and write | [`KvClient::get`], [`KvClient::put`], [`KvClient::range`], [`KvClient::txn`] |
+//! | change a value that others change too | [`KvClient::update`] |
+//! | let a key expire | [`KvClient::put_with_ttl`] |
+//! | keep keys in memory, or see every change | [`KvClient::mirror_json`], [`KvClient::watch`] |
+//! | keep keys while the process lives | [`KvClient::register`], [`KvClient::keep_lease`] |
+//! | work in one process at a time | [`KvClient::lock`], [`KvClient::campaign`] |
+//!
+//! The types of requests and replies are in [`aspen_model`]. The client needs a Tokio runtime.
+//!
+//! # Failover
 //!
 //! A [`KvClient`] knows the addresses of some members. It asks the member that answered last, fails over to
 //! the others, and follows a node's hint to the leader. A read or a lease renewal also goes to the next

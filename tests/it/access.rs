@@ -58,7 +58,7 @@ fn assert_closed(mut stream: TcpStream) {
 }
 
 /// Replaces a file in one step, as the tools that renew secrets do.
-fn write_secret(path: &Path, text: &str) {
+pub fn write_secret(path: &Path, text: &str) {
     let new = path.with_extension("new");
     std::fs::write(&new, text).unwrap();
     std::fs::set_permissions(&new, PermissionsExt::from_mode(0o600)).unwrap();

@@ -3,3 +3,4 @@
 mod examples;
 pub mod http_api;
 mod links_and_commands;
+mod service;

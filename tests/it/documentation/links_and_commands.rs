@@ -240,7 +240,14 @@ fn commands_with_a_mistake_are_found() {
 fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let examples = read("examples/hello.rs") + &read("examples/recipes.rs") + &read("examples/watch.rs");
+    let service = read("examples/service.rs");
+    let service = &service[service.find("\nuse ").unwrap() + 1..];
+    let front_page = read("src/client/lib.rs").replace("//! ", "").replace("//!", "");
+    assert!(front_page.contains(service), "the crate's front page differs from examples/service.rs");
+    assert!(read("docs/client.md").contains(service), "docs/client.md differs from examples/service.rs");
+    // The examples in doc comments are compiled as doctests.
+    let of_locks = read("src/client/lease/lock.rs").replace("/// ", "");
+    let examples = read("examples/hello.rs") + &read("examples/watch.rs") + service + &of_locks;
     for document in ["docs/client.md", "src/client/README.md"] {
         let text = read(document);
         let blocks: Vec<_> = text.split("```rust\n").skip(1).collect();
