@@ -1,6 +1,8 @@
 //! A cluster serves its clients while members die, fall behind or have a wrong clock.
 
+mod cancellation;
 pub mod clock_jumps;
 mod cut_off;
 mod failover;
 pub mod lagging_member;
+mod mirror;
