@@ -326,7 +326,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Logs a handler's panic, and returns the error to send to the client.
 fn panicked(panic: &(dyn Any + Send)) -> ApiError {
-    let message = aspen_store::files::corruption::panic_message(panic);
+    let message = aspen_store::runtime::panic_message(panic);
     tracing::error!(message, "an HTTP handler panicked");
     ApiError::Panicked
 }

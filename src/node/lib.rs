@@ -33,6 +33,8 @@ mod restart;
 mod startup;
 pub mod supervisor;
 mod tasks;
+#[cfg(test)]
+mod tests;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -180,6 +182,8 @@ struct Node {
     http_stop: CancellationToken,
     /// Cancelled once the client port has finished its requests in flight, after `http_stop` was cancelled.
     drained: CancellationToken,
+    #[cfg(test)]
+    started: startup::raft::StartedRaft,
 }
 
 impl Node {
@@ -297,6 +301,8 @@ impl Node {
             restart,
             http_stop,
             drained,
+            #[cfg(test)]
+            started,
         })
     }
 

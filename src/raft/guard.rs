@@ -458,7 +458,8 @@ impl Guard {
     /// Passes an event to the state machine, and carries out its actions. Returns the action that is the
     /// reply to the peer, if any.
     async fn step_with(&self, own: &Own, event: Event<'_>) -> Option<Action> {
-        let actions = {
+        // A failed check must stop the node, also if this runs in the task of a peer's request.
+        let actions = self.parts.consensus.alarm.run(|| {
             let mut machine = self.lock();
             let earlier = machine.stage();
             let actions = machine.step(own, event);
@@ -471,7 +472,7 @@ impl Guard {
             self.parts.consensus.gate.set_stage(&self.parts.raft, stage);
             self.stages.send_if_modified(|(before, _)| std::mem::replace(before, stage) != stage);
             actions
-        };
+        });
         // Close connections first, before any action that waits for the disk. The caller may drop this future
         // during that wait, and the connections must be closed even then.
         actions.iter().for_each(|action| {

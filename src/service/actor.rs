@@ -1,21 +1,21 @@
 //! The actor that owns a Raft node. It manages the node's lifecycle and runs membership changes one at a
 //! time. It also runs the reconciler, which changes the membership automatically.
 //!
-//! Reads and writes never pass through the actor's mailbox. The actor fails when Raft stops permanently. Its
-//! supervisor then ends the process, rather than leaving it running without Raft.
+//! Reads and writes never pass through the actor's mailbox. The actor fails when Raft stops permanently, or
+//! when the node's [`PanicAlarm`] is raised. Its supervisor then stops the node, rather than leaving it
+//! running without Raft or without one of its tasks.
 //!
 //! # Invariants
 //!
 //! The actor never waits for a membership change. While a change is in progress, the actor can therefore
 //! still be stopped, and can refuse a second change.
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use aspen_model::{KvError, limits};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::{Operation, OperationReply, Operations, Sequencer};
-use futures::FutureExt;
+use aspen_store::runtime::PanicAlarm;
 use openraft::async_runtime::WatchReceiver;
 use ractor::{Actor, ActorProcessingErr, ActorRef, MessagingErr};
 use tokio::task::JoinSet;
@@ -28,7 +28,7 @@ pub enum RaftMessage {
     Change(Box<Operation>, OperationReply),
     /// Run the next round of the reconciler, which changes the membership automatically.
     Reconcile(Box<Reconciler>),
-    /// Raft has stopped permanently, for this reason.
+    /// Raft has stopped permanently, or must stop, for this reason.
     Failed(String),
 }
 
@@ -55,6 +55,7 @@ impl RaftActor {
 /// changes one at a time.
 pub struct RaftActorState {
     raft: RaftHandle,
+    alarm: PanicAlarm,
     sequencer: Sequencer,
     /// The task that waits for Raft to fail, and the task of the reconciler's current round. They are aborted
     /// when the actor stops.
@@ -64,16 +65,16 @@ pub struct RaftActorState {
 impl Actor for RaftActor {
     type Msg = RaftMessage;
     type State = RaftActorState;
-    type Arguments = RaftHandle;
+    type Arguments = (RaftHandle, PanicAlarm);
 
     async fn pre_start(
         &self,
         myself: ActorRef<RaftMessage>,
-        raft: RaftHandle,
+        (raft, alarm): Self::Arguments,
     ) -> Result<RaftActorState, ActorProcessingErr> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(report_failure(raft.clone(), myself));
-        Ok(RaftActorState { sequencer: Sequencer::new(raft.clone()), raft, tasks })
+        tasks.spawn(report_failure(raft.clone(), alarm.clone(), myself));
+        Ok(RaftActorState { sequencer: Sequencer::new(raft.clone()), raft, alarm, tasks })
     }
 
     async fn handle(
@@ -94,16 +95,19 @@ impl Actor for RaftActor {
             }
             RaftMessage::Reconcile(mut reconciler) => {
                 while state.tasks.try_join_next().is_some() {}
-                state.tasks.spawn(async move {
-                    let next = match AssertUnwindSafe(reconciler.round()).catch_unwind().await {
-                        Ok(()) => RaftMessage::Reconcile(reconciler),
-                        Err(_) => RaftMessage::Failed("its reconciler panicked".to_owned()),
-                    };
-                    myself.cast(next).ok();
-                });
+                state.tasks.spawn(state.alarm.watch(async move {
+                    reconciler.round().await;
+                    myself.cast(RaftMessage::Reconcile(reconciler)).ok();
+                }));
                 Ok(())
             }
-            RaftMessage::Failed(reason) => Err(format!("Raft stopped: {reason}").into()),
+            RaftMessage::Failed(reason) => {
+                // Raft may still run, and must not lead or vote while the node finishes its requests. The
+                // shutdown is not awaited, because it may hang on the disk.
+                let raft = state.raft.clone();
+                tokio::spawn(async move { raft.shutdown().await });
+                Err(format!("Raft stopped: {reason}").into())
+            }
         }
     }
 
@@ -121,15 +125,20 @@ impl Actor for RaftActor {
     }
 }
 
-async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
+async fn report_failure(raft: RaftHandle, alarm: PanicAlarm, actor: ActorRef<RaftMessage>) {
     // Detect that Raft has stopped by waiting for its vote channel to close, which happens when Raft's core
     // task ends. The metrics then hold the reason. The vote is watched instead of the metrics, because the
     // metrics change with every append.
-    let mut alive = raft.watch_vote_progress();
-    while alive.changed().await.is_ok() {}
-    let reason = match &raft.metrics().borrow_watched().running_state {
-        Err(fatal) => fatal.to_string(),
-        Ok(()) => "its core task ended".to_owned(),
+    let fatal = async {
+        let mut alive = raft.watch_vote_progress();
+        while alive.changed().await.is_ok() {}
+        raft.metrics().borrow_watched().running_state.clone().err()
+    };
+    // If the core task has panicked, the metrics hold no reason, and the alarm follows.
+    let reason = tokio::select! {
+        biased;
+        reason = alarm.raised() => reason,
+        Some(fatal) = fatal => fatal.to_string(),
     };
     actor.cast(RaftMessage::Failed(reason)).ok();
 }

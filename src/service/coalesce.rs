@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use aspen_model::{KvError, limits};
+use aspen_store::runtime::PanicAlarm;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
@@ -39,13 +40,13 @@ pub(super) struct Rounds<Q, A>(mpsc::Sender<Waiter<Q, A>>);
 impl<Q: Send + 'static, A: Send + 'static> Rounds<Q, A> {
     /// Starts the task that runs the rounds. For each batch it calls `round`, which must return one answer
     /// for each request, in the same order. The task ends when the returned value is dropped.
-    pub(super) fn start<F, R>(round: F) -> Self
+    pub(super) fn start<F, R>(alarm: &PanicAlarm, round: F) -> Self
     where
         F: Fn(Vec<Q>) -> R + Send + 'static,
         R: Future<Output = Result<Vec<A>, KvError>> + Send + 'static,
     {
         let (sender, receiver) = mpsc::channel(limits::CLIENT_REQUESTS_MAX_COUNT);
-        tokio::spawn(run(receiver, round));
+        alarm.spawn(run(receiver, round));
         Self(sender)
     }
 
@@ -131,7 +132,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_between_sites_does_not_wait_for_an_earlier_round() {
         const ROUND_TRIP: Duration = Duration::from_millis(100);
-        let rounds = Rounds::start(|requests: Vec<()>| async move {
+        let rounds = Rounds::start(&PanicAlarm::default(), |requests: Vec<()>| async move {
             let began = Instant::now();
             tokio::time::sleep(ROUND_TRIP).await;
             Ok(vec![began; requests.len()])
@@ -154,7 +155,7 @@ mod tests {
     async fn requests_share_a_round_that_began_after_them_and_no_other() {
         let started = Arc::new(AtomicU64::new(0));
         let gate = Arc::new(Semaphore::new(0));
-        let shared = Rounds::start({
+        let shared = Rounds::start(&PanicAlarm::default(), {
             let (started, gate) = (started.clone(), gate.clone());
             move |requests: Vec<u64>| {
                 let number = started.fetch_add(1, Ordering::SeqCst) + 1;

@@ -45,8 +45,7 @@ pub(super) struct Leader {
 
 impl Leader {
     pub(super) fn start(replica: Arc<Replica>, read_quorum: ReadQuorum, memory: &MemorySizes) -> Self {
-        let notifier = replica.consensus.commit_notifier.clone();
-        let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), notifier, memory);
+        let proposals = Proposals::start(&replica, memory);
         let disk_admission = DiskAdmission { replica: replica.clone() };
         Self {
             replica,

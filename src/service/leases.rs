@@ -90,7 +90,7 @@ pub(super) async fn learn_idle_times(router: Weak<Router>) {
 impl Leases {
     pub(super) fn start(state: Arc<ReplicatedState>, replies: Arc<ReplyMemory>) -> Self {
         let router = state.router.clone();
-        let renewals = Rounds::start(move |ids| renew(router.clone(), ids));
+        let renewals = Rounds::start(&state.replica.consensus.alarm, move |ids| renew(router.clone(), ids));
         Self { replica: state.replica.clone(), state, replies, renewals }
     }
 

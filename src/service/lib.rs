@@ -187,7 +187,8 @@ impl Services {
             chain: Default::default(),
             replaced: AtomicBool::new(false),
         });
-        tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
+        let alarm = &replica.consensus.alarm;
+        alarm.spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
         let transfer = LeaderTransfer { replica: replica.clone() };
         let leader = Arc::new(Leader::start(replica.clone(), read_quorum, &memory));
         let lease_keeper = Arc::new(LeaseKeeper::start(leader.clone()));
@@ -202,8 +203,8 @@ impl Services {
             forwarder,
             control,
         });
-        tokio::spawn(routing::router::follow_leader(Arc::downgrade(&router)));
-        tokio::spawn(leases::learn_idle_times(Arc::downgrade(&router)));
+        alarm.spawn(routing::router::follow_leader(Arc::downgrade(&router)));
+        alarm.spawn(leases::learn_idle_times(Arc::downgrade(&router)));
         let state = Arc::new(ReplicatedState::start(router));
         let replies = Arc::new(ReplyMemory::new(&memory));
         let audit = AuditLog::new(state.clone());

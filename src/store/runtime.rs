@@ -1,8 +1,13 @@
 //! The async runtime for Raft's tasks, timers and channels: Tokio in normal builds, or a simulated runtime in
-//! simulation builds. It also has functions that run blocking work.
+//! simulation builds. It also has functions that run blocking work, and the alarm for panics.
 
+mod panic_alarm;
 #[cfg(not(madsim))]
-pub use openraft_rt_tokio::TokioRuntime as Runtime;
+mod watched;
+
+pub use self::panic_alarm::{PanicAlarm, panic_message};
+#[cfg(not(madsim))]
+pub use self::watched::WatchedRuntime as Runtime;
 
 #[cfg(madsim)]
 pub use crate::testing::runtime::SimulatedRuntime as Runtime;
@@ -44,11 +49,12 @@ where
 }
 
 /// Runs work on a blocking thread, without waiting for it. Outside a runtime and in the simulation, the work
-/// runs at once on the calling thread.
+/// runs at once on the calling thread. A panic raises the alarm that watches the calling task.
 pub fn hand_off(work: impl FnOnce() + Send + 'static) {
     #[cfg(not(madsim))]
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        runtime.spawn_blocking(work);
+        let alarm = PanicAlarm::current();
+        runtime.spawn_blocking(move || alarm.run(work));
         return;
     }
     work();

@@ -40,7 +40,7 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -191,7 +191,7 @@ impl DiskLog {
         self.shared.lock().view.last()
     }
 
-    /// The alarm that is raised when a read finds corruption or a disk failure.
+    /// The alarm that is raised when a read finds corruption or a disk failure, or the writer panics.
     pub fn alarm(&self) -> CorruptionAlarm {
         self.shared.alarm.clone()
     }
@@ -390,7 +390,8 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
 impl Drop for DiskLog {
     /// Blocks until all that is queued is on disk.
     fn drop(&mut self) {
-        self.shared.lock().queue = None;
+        // A failed check poisons the lock, and then drops the log. A second panic would abort the process.
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner).queue = None;
         self.running.join();
     }
 }

@@ -1,10 +1,13 @@
 //! Nodes that begin, stop, come back, or lose all they had.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use aspen_model::{NodeId, NodeInfo};
+use aspen_model::{ClusterError, JoinCall, NodeId, NodeInfo};
 use aspen_raft::consensus::membership::matched_index;
+use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_store::types::Vote;
+use async_trait::async_trait;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, ServerState};
 
@@ -24,6 +27,7 @@ on_each_storage!(
 );
 in_memory!(
     a_fresh_node_is_passive,
+    a_panic_in_a_task_of_the_services_ends_that_member_alone,
     a_leader_continues_without_a_follower_whose_log_is_gone,
     a_lost_log_is_noticed_after_the_address_of_its_follower_has_changed,
 );
@@ -51,6 +55,35 @@ async fn a_fresh_node_is_passive(storage: Storage) {
         router.never(id, 10, "anything but a learner without a log", acts).await;
         assert!(router.delivered_to(id).is_empty());
     }
+}
+
+/// A member that had lost the task for its renewals would keep its vote, and never renew a lease again.
+async fn a_panic_in_a_task_of_the_services_ends_that_member_alone(storage: Storage) {
+    struct Panicking;
+
+    #[async_trait]
+    impl ForwardHandler for Panicking {
+        async fn handle(&self, _: ForwardRequest) -> Result<ForwardReply, ClusterError> {
+            panic!("a broken invariant")
+        }
+
+        async fn join(&self, _: JoinCall) -> Result<NodeId, ClusterError> {
+            unreachable!("no node joins")
+        }
+    }
+
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3], &[]).await;
+    // The fabric runs the leader's handler in the task of the follower that calls it.
+    router.serve_forwarded(1, Arc::new(Panicking));
+    let follower = router.serve(2).await;
+    follower.leases.keep_alive(7).await.unwrap_err();
+
+    let reason = tokio::time::timeout(PATIENCE, router.consensus(2).alarm.raised()).await;
+    assert_eq!(reason.expect("the alarm is raised"), "a task panicked: a broken invariant");
+    router.eventually("its Raft stops", |router| router.metrics(2).state == ServerState::Shutdown).await;
+    let last = router.write(1, 1).await;
+    router.await_applied(&[1, 3], last).await;
 }
 
 /// One node is told who the voters are; it leads them, and all have its first entries.

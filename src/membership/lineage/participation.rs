@@ -426,18 +426,19 @@ impl Participation {
         self.stage != Stage::Barred && !proofs.iter().any(|proof| own.introduction.is_bound_by(proof))
     }
 
+    /// Checks the stage that `settle` has just derived. The checks hold whatever peers or the disk report.
     fn check_stage(&self, own: &Own) {
         #[cfg(madsim)]
         if planted::skips_assertions() {
             return;
         }
         if matches!(self.stage, Stage::Member | Stage::Deferring) {
-            debug_assert!(self.proofs.exclusion.is_none(), "an excluded node never votes");
-            debug_assert!(
+            assert!(self.proofs.exclusion.is_none(), "an excluded node never votes");
+            assert!(
                 !self.is_barred(&own.introduction),
                 "a node that is proven to be rolled back never votes"
             );
-            debug_assert!(self.has_asked, "a node votes only after it has asked whether it was rolled back");
+            assert!(self.has_asked, "a node votes only after it has asked whether it was rolled back");
         }
     }
 

@@ -40,7 +40,7 @@ pub(crate) async fn start(
     host: ProcessHost,
 ) -> Result<StartedServices, NodeError> {
     let StartedRaft { raft, consensus, read_quorum, reader, disk, dialer, timings, .. } = started.clone();
-    let (actor, _) = Actor::spawn(None, RaftActor, raft.clone()).await?;
+    let (actor, _) = Actor::spawn(None, RaftActor, (raft.clone(), consensus.alarm.clone())).await?;
     supervision.adopt(actor.get_cell(), "raft");
     let (actors, handler) = ActorCluster::start(dialer.clone()).await?;
     supervision.adopt(actors.own.cell(), "the control actor");

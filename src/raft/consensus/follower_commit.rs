@@ -128,8 +128,8 @@ pub fn announcement(
     if planted::skips_assertions() {
         return Some((flushed, others));
     }
-    debug_assert!(Some(flushed) <= flush.last_log_id, "a leader announces only what it has flushed");
-    debug_assert_eq!(
+    assert!(Some(flushed) <= flush.last_log_id, "a leader announces only what it has flushed");
+    assert_eq!(
         memberships.effective().log_id(),
         memberships.committed().log_id(),
         "a leader announces nothing while the membership changes"
@@ -194,14 +194,16 @@ pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) 
     }
 }
 
+/// Checks the result of `flushed_on_both`. The checks hold whatever a peer announces, so only a bug fails
+/// them.
 fn check_commit(committed: LogId, announced: LogId, flush: &FlushPoint<TypeConfig>) {
     #[cfg(madsim)]
     if planted::skips_assertions() {
         return;
     }
-    debug_assert!(committed <= announced, "a follower commits only what the leader has flushed");
-    debug_assert!(Some(committed) <= flush.last_log_id, "a follower commits only what it has flushed");
-    debug_assert_eq!(vote_of(committed), flush.vote, "a follower commits only entries of its leader's term");
+    assert!(committed <= announced, "a follower commits only what the leader has flushed");
+    assert!(Some(committed) <= flush.last_log_id, "a follower commits only what it has flushed");
+    assert_eq!(vote_of(committed), flush.vote, "a follower commits only entries of its leader's term");
 }
 
 #[cfg(test)]
@@ -225,6 +227,33 @@ mod tests {
         assert_eq!(commits(3, entry(2, 7)), None, "a majority does not commit an entry of an earlier term");
         assert_eq!(commits(5, entry(3, 10)), None, "a later leader brought it, and another may replace it");
         assert_eq!(commits(5, entry(5, 12)), None);
+    }
+
+    #[test]
+    fn no_announcement_fails_the_checks_of_a_commit() {
+        let leaders = || (1..=3).flat_map(|term| [1, 2].map(|node| (term, NodeId(node))));
+        let entries = || {
+            leaders().flat_map(|(term, node)| [0, 5, u64::MAX].map(|at| log_id::<TypeConfig>(term, node, at)))
+        };
+        let votes =
+            leaders().flat_map(|(term, node)| [Vote::new(term, node), Vote::new_committed(term, node)]);
+        let mut commits = 0;
+        for flush in votes.flat_map(|vote| entries().map(move |last| FlushPoint::new(vote, Some(last)))) {
+            for announced in entries() {
+                if let Some(both) = flushed_on_both(announced, &flush) {
+                    check_commit(both, announced, &flush);
+                    commits += 1;
+                }
+            }
+        }
+        assert_eq!(commits, 6 * 3 * 3, "each leader's entries are committed under its own vote");
+    }
+
+    #[test]
+    #[should_panic = "a follower commits only what it has flushed"]
+    fn a_commit_beyond_the_flushed_log_fails_its_check() {
+        let flush = FlushPoint::new(Vote::new_committed(3, NodeId(1)), Some(entry(3, 8)));
+        check_commit(entry(3, 10), entry(3, 10), &flush);
     }
 
     #[test]

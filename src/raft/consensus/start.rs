@@ -152,13 +152,15 @@ where
     let read_quorum = ReadQuorum::over(network.clone(), consensus.quorum.clone());
     let state = ApplyFromLog::new(state, log.get_log_reader().await);
     let log = TimedLog { log, elections: consensus.elections.clone() };
-    let raft = match RaftHandle::new(settings.node_id, config, network.clone(), log, state).await {
+    // All of openraft's tasks descend from this call, and so inherit the alarm.
+    let starting = Box::pin(RaftHandle::new(settings.node_id, config, network.clone(), log, state));
+    let raft = match consensus.alarm.watch(starting).await {
         Ok(raft) => raft,
         Err(RaftError::APIError(invalid)) => return Err(invalid.into()),
         Err(RaftError::Fatal(fatal)) => return Err(fatal.into()),
     };
     network.observe(&raft);
-    tokio::spawn(consensus.clone().follow_roles(&raft, network.forget_removed()));
+    consensus.alarm.spawn(consensus.clone().follow_roles(&raft, network.forget_removed()));
     // Wait until Raft's task has run once. Until then, Raft's metrics show an empty log, and a caller would
     // wrongly conclude that this node is new or has nothing to recover.
     raft.with_raft_state(|_| ()).await?;

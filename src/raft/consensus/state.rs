@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{LeaderView, MemberProgress, NodeId};
+use aspen_store::runtime::PanicAlarm;
 use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use openraft::ServerState;
@@ -46,6 +47,8 @@ pub struct ConsensusState {
     /// The last log entry that this leader has announced to its followers as flushed to its own disk. The
     /// followers may commit up to that entry before the leader does.
     pub announced: Announced,
+    /// Raised if an essential task of this node panics, or a check of consensus fails. The node then stops.
+    pub alarm: PanicAlarm,
     heard: Mutex<Heard>,
     /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
     pub roles_changed: Notify,

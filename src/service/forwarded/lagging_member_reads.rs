@@ -66,7 +66,7 @@ struct Operation {
 impl ServedReads {
     pub(crate) fn start(state: Arc<ReplicatedState>, kv: Arc<KvService>) -> Arc<Self> {
         let reads = Arc::new(Self { state, kv, cursors: Mutex::default(), opened: AtomicU64::new(0) });
-        tokio::spawn(drop_idle_cursors(Arc::downgrade(&reads)));
+        reads.state.replica.consensus.alarm.spawn(drop_idle_cursors(Arc::downgrade(&reads)));
         reads
     }
 

@@ -55,7 +55,7 @@ pub struct LeaseKeeper {
 impl LeaseKeeper {
     pub(crate) fn start(leader: Arc<Leader>) -> Self {
         let confirming = leader.clone();
-        let leadership = Rounds::start(move |asked: Vec<()>| {
+        let leadership = Rounds::start(&leader.replica.consensus.alarm, move |asked: Vec<()>| {
             let leader = confirming.clone();
             async move { confirm(&leader, None).await.map(|index| vec![index; asked.len()]) }
         });
@@ -209,14 +209,17 @@ impl LeaseKeeper {
         let (responder, completed) = ProgressResponder::complete_only();
         let write = self.replica.raft.write(proposal).with_leader(of_leader.leader_id).responder(responder);
         write.await.map_err(|fatal| fatal.to_string())?;
+        let alarm = self.replica.consensus.alarm.clone();
         Ok(async move {
             let _room = room;
             let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
             let written = written.map_err(|error| error.to_string())?;
-            debug_assert_eq!(
-                written.log_id.leader_id, of_leader.leader_id,
-                "a lease is revoked or renewed only in the term in which that was decided"
-            );
+            alarm.run(|| {
+                assert_eq!(
+                    written.log_id.leader_id, of_leader.leader_id,
+                    "a lease is revoked or renewed only in the term in which that was decided"
+                );
+            });
             Ok(written.data)
         })
     }

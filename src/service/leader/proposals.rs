@@ -27,6 +27,8 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
+use crate::replica::Replica;
+
 /// The most writes in one batch, and in the queue for the next one.
 const BATCH_MAX_COUNT: usize = 1_024;
 
@@ -56,15 +58,11 @@ pub(super) struct Proposals {
 impl Proposals {
     /// Creates the queue, and spawns the task that submits its writes to Raft. The task ends when the
     /// returned `Proposals` is dropped.
-    pub(super) fn start(
-        raft: RaftHandle,
-        reader: StateReader,
-        notifier: Arc<CommitNotify>,
-        sizes: &MemorySizes,
-    ) -> Self {
+    pub(super) fn start(Replica { raft, reader, consensus, .. }: &Replica, sizes: &MemorySizes) -> Self {
         let (queue, queued) = mpsc::channel(BATCH_MAX_COUNT);
         let unapplied_max_count = (sizes.requests_count + BATCH_MAX_COUNT) as u64;
-        tokio::spawn(run(queued, raft, reader, notifier, unapplied_max_count));
+        let notifier = consensus.commit_notifier.clone();
+        consensus.alarm.spawn(run(queued, raft.clone(), reader.clone(), notifier, unapplied_max_count));
         let max_bytes = sizes.log_batch_bytes;
         Self { queue, memory: Arc::new(Semaphore::new(max_bytes)), max_bytes }
     }

@@ -82,8 +82,9 @@ impl LeaderReads {
         let (closing, closed) = mpsc::channel(CLOSING_MAX_COUNT);
         let (begins, steps) = (Semaphore::new(BEGINS_MAX_COUNT), Semaphore::new(STEPS_MAX_COUNT));
         let reads = Arc::new(Self { state, begins, steps, closing });
-        tokio::spawn(close_cursors(Arc::downgrade(&reads), closed));
-        tokio::spawn(refresh_auth(Arc::downgrade(&reads)));
+        let alarm = &reads.state.replica.consensus.alarm;
+        alarm.spawn(close_cursors(Arc::downgrade(&reads), closed));
+        alarm.spawn(refresh_auth(Arc::downgrade(&reads)));
         reads
     }
 

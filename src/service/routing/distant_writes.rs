@@ -72,12 +72,12 @@ impl DistantWrites {
     pub(crate) fn start(replica: Arc<Replica>, forwarder: Arc<dyn Forwarder>) -> Self {
         metrics::counter!(ANSWERED_TOTAL).increment(0);
         let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
-        tokio::spawn(follower_commit::follow(replica.raft.clone(), heard));
+        replica.consensus.alarm.spawn(follower_commit::follow(replica.raft.clone(), heard));
         let (wake_announcer, woken) = mpsc::channel(1);
         let held = Arc::<AtomicUsize>::default();
         let raft = replica.raft.clone();
         let consensus = replica.consensus.clone();
-        tokio::spawn(announce(raft, consensus, forwarder, held.clone(), woken));
+        replica.consensus.alarm.spawn(announce(raft, consensus, forwarder, held.clone(), woken));
         Self { replica, round_trips: Mutex::default(), announcements, held, wake_announcer }
     }
 

@@ -27,7 +27,7 @@ pub struct LeaderContact {
 impl LeaderContact {
     pub(super) fn start(replica: Arc<Replica>) -> Self {
         let (sender, was_cut_off) = watch::channel(false);
-        tokio::spawn(publish(Arc::downgrade(&replica), sender));
+        replica.consensus.alarm.spawn(publish(Arc::downgrade(&replica), sender));
         Self { replica, was_cut_off }
     }
 

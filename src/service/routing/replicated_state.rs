@@ -48,7 +48,8 @@ pub struct ReplicatedState {
 impl ReplicatedState {
     pub(crate) fn start(router: Arc<Router>) -> Self {
         let confirming = router.clone();
-        let read_index = Rounds::start(move |reads| confirm_read_index(confirming.clone(), reads));
+        let alarm = &router.replica.consensus.alarm;
+        let read_index = Rounds::start(alarm, move |reads| confirm_read_index(confirming.clone(), reads));
         Self {
             replica: router.replica.clone(),
             lag: Lag::new(router.replica.clone()),

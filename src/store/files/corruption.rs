@@ -9,14 +9,15 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use serde::Serialize;
-use tokio::sync::Notify;
+use tokio::sync::SetOnce;
 use tracing::error;
 
 use super::format::record::DecodeProblem;
+use crate::runtime::panic_message;
 use crate::suggest;
 
 /// Advice that is appended to the error if a node cannot start because its log, state or metadata is corrupt
@@ -144,13 +145,7 @@ pub(crate) fn panic_as_corruption<T>(
 /// An alarm that storage code raises when it finds corruption or a disk failure, so that the node stops. It
 /// keeps the first fault that is reported. Clones share the alarm.
 #[derive(Clone, Debug, Default)]
-pub struct CorruptionAlarm(Arc<Alarm>);
-
-#[derive(Debug, Default)]
-struct Alarm {
-    first: OnceLock<StorageFault>,
-    raised: Notify,
-}
+pub struct CorruptionAlarm(Arc<SetOnce<StorageFault>>);
 
 impl CorruptionAlarm {
     /// Reports corruption or a disk failure. Each report is logged, and corruption is also counted in a
@@ -161,32 +156,18 @@ impl CorruptionAlarm {
         }
         error!("{damage}");
         // Only the first report is kept, because it already stops the node.
-        self.0.first.set(damage).ok();
-        self.0.raised.notify_waiters();
+        self.0.set(damage).ok();
     }
 
     /// The first problem that was reported, if any.
     pub fn get(&self) -> Option<&StorageFault> {
-        self.0.first.get()
+        self.0.get()
     }
 
     /// Waits until the alarm is raised, and returns the first problem.
     pub async fn raised(&self) -> StorageFault {
-        loop {
-            let raised = self.0.raised.notified();
-            if let Some(damage) = self.get() {
-                return damage.clone();
-            }
-            raised.await;
-        }
+        self.0.wait().await.clone()
     }
-}
-
-/// The message of a panic.
-pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// Whether the error is a failed I/O operation, which does not imply corruption.

@@ -19,10 +19,9 @@ use redb::{Builder, Database, Durability, StorageBackend, WriteTransaction};
 use tracing::{debug, info};
 
 use self::checksummed_file::ChecksummedFile;
-use super::corruption::{
-    CorruptionAlarm, FaultLocation, Kind, StorageFault, is_io_failure_kind, panic_message, what_to_do,
-};
+use super::corruption::{CorruptionAlarm, FaultLocation, Kind, StorageFault, is_io_failure_kind, what_to_do};
 use super::disk::{self, Disk};
+use crate::runtime::panic_message;
 
 /// Why a database file could not be opened.
 #[derive(Debug, thiserror::Error)]

@@ -57,7 +57,7 @@ use crate::apply::lease_clock::LeaseClock;
 use crate::copies::snapshot::files::SnapshotDir;
 use crate::files::background::periodic::{PeriodicWork, Trigger};
 use crate::files::background::throttle::{Sizes, Throttle};
-use crate::files::corruption::{CorruptionAlarm, FaultLocation, StorageFault, panic_message};
+use crate::files::corruption::{CorruptionAlarm, FaultLocation, StorageFault};
 use crate::files::disk::{self, Disk, RealDisk};
 use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
@@ -66,6 +66,7 @@ use crate::mvcc::head::Revisions;
 use crate::mvcc::listing::Censuses;
 use crate::mvcc::tables::{TableWriter, Tables};
 use crate::mvcc::{admissions, head};
+use crate::runtime::panic_message;
 use crate::types::{Applied, LogId, StoredMembership};
 use crate::{StorageError, StorageOptions};
 

@@ -289,7 +289,7 @@ fn run(seed: u64, mix: Mix, planted: Option<Planted>) -> Result<Tally, String> {
     let ran = catch_unwind(AssertUnwindSafe(|| runtime.block_on(life.run())));
     // Or what still waits for the disk would wait for ever.
     life.disk.cut_power();
-    ran.unwrap_or_else(|panic| Err(crate::files::corruption::panic_message(&*panic)))?;
+    ran.unwrap_or_else(|panic| Err(crate::runtime::panic_message(&*panic)))?;
     Ok(life.tally)
 }
 

@@ -124,6 +124,26 @@ fn drop_tail(log: &DiskLog) {
 }
 
 #[tokio::test]
+async fn a_failed_check_of_the_writer_raises_the_alarm_and_is_no_corruption() {
+    let dir = Dir::new();
+    let (mut log, _) = dir.open();
+    log.blocking_append(entries(1, 0..3)).await.unwrap();
+    {
+        // The view gets an entry that the writer never sees, so the next write is out of order.
+        let mut state = log.shared.lock();
+        state.view.append(&entries(1, 3..4)).unwrap();
+        state.send(LogChange::Purge { to: id(1, 0) });
+    }
+    let alarm = log.alarm();
+    let fault = tokio::time::timeout(std::time::Duration::from_secs(30), alarm.raised()).await.unwrap();
+    assert!(fault.problem.contains("changes reach the disk in the view's order"), "{fault}");
+    assert!(!fault.is_corruption());
+    // The check has poisoned the log's lock, which must not make the drop panic too.
+    assert!(log.shared.state.is_poisoned());
+    drop(log);
+}
+
+#[tokio::test]
 async fn vote_entries_and_committed_survive_a_clean_restart() {
     let dir = Dir::new();
     let (mut log, watermarks) = dir.open();

@@ -14,15 +14,20 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Starts a thread that runs `writer` until the log is dropped or a write fails.
+    /// Starts a thread that runs `writer` until the log is dropped, a write fails or the writer panics.
     #[cfg(not(madsim))]
     pub(super) fn start(mut writer: Writer, mut changes: Changes) -> io::Result<Self> {
         let thread = std::thread::Builder::new().name("aspen-log".to_owned()).spawn(move || {
-            loop {
-                let next = changes.next_batch(writer.max_wait());
-                if writer.turn(next, &mut changes).is_break() {
-                    return;
+            let run = std::panic::AssertUnwindSafe(|| {
+                loop {
+                    let next = changes.next_batch(writer.max_wait());
+                    if writer.turn(next, &mut changes).is_break() {
+                        return;
+                    }
                 }
+            });
+            if let Err(panic) = std::panic::catch_unwind(run) {
+                writer.report_panic(&crate::runtime::panic_message(&*panic));
             }
         })?;
         Ok(Self { thread: Some(thread) })
@@ -54,10 +59,9 @@ impl Running {
     /// queue, or the thread keeps running.
     pub(super) fn join(&mut self) {
         #[cfg(not(madsim))]
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the log writer thread panicked; see its message above");
+        if let Some(thread) = self.thread.take() {
+            // The thread has reported any panic itself.
+            thread.join().ok();
         }
     }
 }

@@ -281,21 +281,19 @@ impl LogView {
         assert!(self.tail_first() <= self.flushed.max(self.first), "the tail holds every unflushed entry");
     }
 
+    /// A wrong tail would give Raft other entries than it has appended, so this also runs in release builds.
     fn check_tail(&self) {
         #[cfg(madsim)]
         if crate::testing::planted::skips_assertions() {
             return;
         }
-        debug_assert!(self.flushed <= self.next, "no entry is flushed beyond the log's end");
-        debug_assert!(
-            self.tail_first() <= self.flushed.max(self.first),
-            "every entry is on disk or in the tail"
-        );
-        debug_assert!(
+        assert!(self.flushed <= self.next, "no entry is flushed beyond the log's end");
+        assert!(self.tail_first() <= self.flushed.max(self.first), "every entry is on disk or in the tail");
+        assert!(
             self.tail.front().is_none_or(|entry| entry.log_id.index == self.tail_first()),
             "the tail has no hole"
         );
-        debug_assert!(
+        assert!(
             self.tail.back().is_none_or(|entry| entry.log_id.index + 1 == self.next),
             "the tail ends where the log ends"
         );

@@ -217,6 +217,16 @@ impl Writer {
         Ok(())
     }
 
+    /// Raises the log's alarm, which stops the node. A panic does not count as corruption, because the files
+    /// may be intact.
+    #[cfg(not(madsim))]
+    pub(super) fn report_panic(&self, message: &str) {
+        use crate::files::corruption::{FaultLocation, StorageFault};
+
+        let problem = format!("its writer panicked: {message}");
+        self.shared.alarm.raise(StorageFault::failure(&self.shared.path, FaultLocation::File, problem));
+    }
+
     /// Marks the log as failed, so that it refuses all later changes. Returns `failure` to the callers that
     /// wait for the changes in `batch` and in the queue.
     fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {

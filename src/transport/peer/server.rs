@@ -127,7 +127,7 @@ impl Server {
         Box::pin(async move {
             let server = Arc::new(self);
             let mut connections = JoinSet::new();
-            connections.spawn(keep_alive::run(server.dialer.clone()));
+            connections.spawn(server.handlers.consensus.alarm.watch(keep_alive::run(server.dialer.clone())));
             loop {
                 let incoming = tokio::select! {
                     () = stop.cancelled() => return Ok(()),

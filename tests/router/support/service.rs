@@ -43,9 +43,10 @@ impl Served {
         read_quorum: &ReadQuorum,
         timings: RaftTimings,
     ) -> Self {
-        let (actor, actor_task) =
-            Actor::spawn(None, RaftActor, raft.clone()).await.expect("the actor of Raft starts");
         let door = fabric.door_of(node_id).expect("the node is attached");
+        let arguments = (raft.clone(), door.consensus.alarm.clone());
+        let (actor, actor_task) =
+            Actor::spawn(None, RaftActor, arguments).await.expect("the actor of Raft starts");
         let service = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),

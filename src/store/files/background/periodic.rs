@@ -14,7 +14,7 @@ mod threaded {
     use std::thread::JoinHandle;
     use std::time::Duration;
 
-    use crate::files::corruption::panic_message;
+    use crate::runtime::panic_message;
 
     /// A thread that runs its work periodically. Dropping it stops and joins the thread.
     #[derive(Debug)]
