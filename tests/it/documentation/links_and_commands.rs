@@ -321,6 +321,24 @@ fn every_workaround_on_the_page_on_dependencies_has_guards_that_exist() {
 }
 
 #[test]
+fn every_departure_from_openraft_names_tests_or_injected_bugs_that_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("docs/architecture.md")).unwrap();
+    let code = ["src", "tests"].map(|dir| contents_below(&root.join(dir), ".rs")).concat();
+    let rows: Vec<_> = page.lines().filter(|line| line.starts_with("| **")).collect();
+    assert!(rows.len() >= 3, "{} departures are listed", rows.len());
+    for row in rows {
+        let last_cell = row.rsplit('|').nth(1).unwrap();
+        let names: Vec<_> = last_cell.split('`').skip(1).step_by(2).collect();
+        assert!(!names.is_empty(), "nothing shows {row}");
+        for name in names {
+            let exists = code.contains(&format!("fn {name}(")) || code.contains(&format!("Bug::{name}"));
+            assert!(exists, "docs/architecture.md names {name}, which does not exist");
+        }
+    }
+}
+
+#[test]
 fn the_security_page_names_exactly_the_files_with_unsafe_code() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = fs::read_to_string(root.join("SECURITY.md")).unwrap();
