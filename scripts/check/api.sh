@@ -13,8 +13,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # Release 0.1.0 has none of the crates. Its programs are in tests/fixtures/programs-9a7cb37.
-# These are the commits of 0.1.1 to 0.1.6.
-RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba 5da5aa8 26c09ae)
+# These are the commits of 0.1.1 to 0.1.7.
+RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba 5da5aa8 26c09ae 6f9cbf0)
 # Release 0.1.3 was the last that broke programs. The baseline never moves: no later break is accepted.
 BASELINE=d3cc058
 TOOLS=scripts/check/api

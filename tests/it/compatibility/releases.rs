@@ -5,7 +5,7 @@
 //! tests alone. Release 0.1.2 also has a backup with a value that is stored in several rows, and a snapshot
 //! in etcd's format. From release 0.1.3 on, each also has a backup chain, and its data has compressed values
 //! and times of revisions. From release 0.1.4 on, each also has an export, its backups are compressed, and
-//! its log has a lineage. Releases 0.1.5 and 0.1.6 have the same formats, but openraft 0.10.2 and redb 5
+//! its log has a lineage. Releases 0.1.5 to 0.1.7 have the same formats, but openraft 0.10.2 and redb 5
 //! wrote them.
 
 mod backup;
@@ -55,6 +55,7 @@ fn expected_of(release: &str, file: &str) -> Value {
         "0.1.4" => ("ee9b8c5a-178a-49b9-ab36-4b21504f12bf", 5),
         "0.1.5" => ("94f16037-7041-44ee-ae41-0041ea2d9cde", 5),
         "0.1.6" => ("a4e23c3e-decc-43a0-b006-d5bf22ba4e00", 5),
+        "0.1.7" => ("546be376-88a1-4edc-ae7c-05ba5471ecb6", 5),
         _ => panic!("the cluster of {release} is not listed"),
     };
     let mut expected = read_json(&format!("{release}/{file}"));
@@ -367,6 +368,16 @@ fn the_data_directory_of_a_stopped_0_1_6_opens_intact() {
 #[test]
 fn the_data_directory_of_a_killed_0_1_6_opens_intact() {
     assert_opens_with_times("0.1.6/data-dir-killed.tar.gz", &expected_of("0.1.6", "expected-killed.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_stopped_0_1_7_opens_intact() {
+    assert_opens_with_times("0.1.7/data-dir.tar.gz", &expected_of("0.1.7", "expected.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_killed_0_1_7_opens_intact() {
+    assert_opens_with_times("0.1.7/data-dir-killed.tar.gz", &expected_of("0.1.7", "expected-killed.json"));
 }
 
 #[test]

@@ -12,6 +12,7 @@ const RELEASES: &[(&str, &str)] = &[
     ("0.1.4", "cd91eba"),
     ("0.1.5", "5da5aa8"),
     ("0.1.6", "26c09ae"),
+    ("0.1.7", "6f9cbf0"),
 ];
 
 /// The commit of a release.

@@ -42,3 +42,8 @@ fn an_export_of_0_1_5_is_imported_and_exported_again() {
 fn an_export_of_0_1_6_is_imported_and_exported_again() {
     assert_imports_and_exports_again("0.1.6");
 }
+
+#[test]
+fn an_export_of_0_1_7_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("0.1.7");
+}
