@@ -258,6 +258,12 @@ impl ClientError {
         self.is_unavailable() && !is_replaced && !self.is_after_recovery()
     }
 
+    /// Whether a task in the background tries again after this error. It does after an outage, but not after
+    /// a reply that would stay the same, such as the 404 of a proxy.
+    pub(super) fn is_passing(&self) -> bool {
+        self.is_outage() && !matches!(self, Self::NotUnderstood { status: ..500, .. })
+    }
+
     /// Whether this error says that a node of another cluster answered, and that cluster [is
     /// related](ClusterId::is_related_to) to the client's: one of the two was recovered from the other.
     pub(super) fn is_after_recovery(&self) -> bool {

@@ -93,6 +93,10 @@ impl KvClient {
     /// new lease. The cluster raises a time of less than 2 s to 2 s. A later [`KvClient::put`] makes the key
     /// permanent, whereas [`KvClient::update`] keeps its lease.
     ///
+    /// Each call grants a lease, which lasts for its whole time even if the key is overwritten, and a cluster
+    /// has a limit of leases. So to extend a key's life often, call [`KvClient::renew_lease`], or use
+    /// [`KvClient::register`].
+    ///
     /// ```no_run
     /// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
     /// client.put_with_ttl("/app/invitations/ann", "sent", 3600).await?;
@@ -140,10 +144,7 @@ impl KvClient {
     /// call has got so far. If the client has never reached the cluster, its addresses may be wrong, so it
     /// does not wait.
     fn tries_again_after(&self, error: &ClientError, lease: Option<u64>) -> bool {
-        match error {
-            ClientError::NotUnderstood { status: ..500, .. } => false,
-            _ => is_lease_gone(error) || error.is_outage() && (lease.is_some() || self.seen() > Revision(0)),
-        }
+        is_lease_gone(error) || error.is_passing() && (lease.is_some() || self.seen() > Revision(0))
     }
 
     /// Waits until `key`, which was created at the revision `created`, is deleted.

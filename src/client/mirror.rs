@@ -31,8 +31,9 @@ type Decode<T> = fn(Bytes) -> Result<T, serde_json::Error>;
 ///
 /// The copy continues through failovers and outages, and reloads itself after a compaction or a restore. It
 /// only ever shows states that the cluster has had, with whole transactions. It follows the cluster with a
-/// short delay, so it may not yet show a write that has just returned. To wait for one, compare
-/// [`View::revision`] with the write's revision. All keys of the prefix must fit in memory.
+/// short delay, so it may not yet show a write that has just returned. To wait for a write that has changed a
+/// key with the prefix, compare [`View::revision`] with the write's revision. Other writes do not advance a
+/// view's revision. All keys of the prefix must fit in memory.
 ///
 /// ```no_run
 /// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
@@ -147,7 +148,8 @@ impl<T> View<T> {
     /// known state, and the copy keeps trying to reload.
     ///
     /// The copy notices within about 15 s that no member with a quorum serves it, or that its member lags. So
-    /// even a view that is in touch can be that old, and a write that depends on it needs a comparison.
+    /// even a view that is in touch can be that old, plus the time of a suspend or the backlog of a slow
+    /// decoder. A write that depends on it needs a comparison.
     pub fn is_in_touch(&self) -> bool {
         self.is_in_touch
     }
@@ -156,7 +158,7 @@ impl<T> View<T> {
     ///
     /// Unless it [is an outage](ClientError::is_outage) or has the code `compacted`, the copy needs help. For
     /// example, its permission was revoked. After a disaster recovery the cluster has a new ID, and the
-    /// program must build a new client and a new copy.
+    /// program must build a new client with that ID, for example in `ASPEN_CLUSTER_ID`, and a new copy.
     pub fn error(&self) -> Option<&ClientError> {
         self.error.as_deref()
     }

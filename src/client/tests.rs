@@ -127,6 +127,15 @@ impl FakeNode {
     }
 }
 
+async fn await_requests(node: &FakeNode, count: usize) {
+    let arrived = async {
+        while node.requests().len() < count {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), arrived).await.expect("the request arrives");
+}
+
 fn written(revision: u64) -> Act {
     Act::Answer(
         200,

@@ -51,6 +51,8 @@ pub struct Watch {
     /// The revision up to which all changes have been returned to the caller.
     seen: Option<Revision>,
     was_awaited: bool,
+    /// Whether a call has begun to wait, and neither it nor a later one has returned.
+    is_waiting: bool,
     /// The task that runs `feed`, if there is one. Dropping the set ends it.
     task: JoinSet<()>,
 }
@@ -93,7 +95,7 @@ impl KvClient {
         if Handle::try_current().is_ok() {
             task.spawn(Box::pin(feed.clone().run()));
         }
-        Ok(Watch { feed, key: range.key.clone(), seen, was_awaited: false, task })
+        Ok(Watch { feed, key: range.key.clone(), seen, was_awaited: false, is_waiting: false, task })
     }
 }
 
@@ -194,11 +196,13 @@ impl Watch {
         mut on_lost: impl FnMut(),
     ) -> Result<T, ClientError> {
         let is_first = !std::mem::replace(&mut self.was_awaited, true);
-        if is_first && !self.has_begun() {
-            // Try again after a refusal from before the first call. For example, the cluster may have reached
-            // the start revision since then.
-            self.feed.state.send_modify(|state| state.failure = None);
-        }
+        let is_new_wait = !std::mem::replace(&mut self.is_waiting, true);
+        // An outage from before this wait may be over. So may a refusal from before the first call: for
+        // example, the cluster may have reached the start revision since then.
+        self.feed.state.send_if_modified(|state| {
+            let is_unopened = is_first && !state.has_begun;
+            state.failure.take_if(|failure| is_unopened || is_new_wait && failure.is_passing()).is_some()
+        });
         let mut updates = self.feed.state.subscribe();
         loop {
             let (mut outcome, mut report_at) = (None, None);
@@ -211,6 +215,7 @@ impl Watch {
                 outcome.is_some()
             });
             if let Some(outcome) = outcome {
+                self.is_waiting = false;
                 return outcome;
             }
             if self.task.is_empty() {

@@ -153,8 +153,8 @@ impl Lock {
     ///
     /// If renewals fail, this returns before another client can get the lock, as [`Lease::lost`] describes.
     /// If another client deletes the lock's key or revokes its lease, a watch reports that at once, as
-    /// [`ClientError::OutOfQueue`]. A loss is final: stop the work, drop this handle, and acquire the lock
-    /// again.
+    /// [`ClientError::OutOfQueue`]. Beside an unresponsive member, that can take about 10 s. A loss is final:
+    /// stop the work, drop this handle, and acquire the lock again.
     pub async fn lost(&self) -> ClientError {
         self.explain(self.lease.lost().await)
     }

@@ -1,11 +1,17 @@
 //! Revokes a lease when its owner is dropped, so that the lease's keys do not stay until it expires.
 
+use std::time::Duration;
+
 use aspen_model::json::WriteReplyForm;
 use tokio::runtime::Handle;
 
-use super::is_lease_gone;
-use crate::request::Call;
+use super::{RETRY_PAUSE, is_lease_gone};
+use crate::request::{Call, Deadline};
 use crate::{ClientError, KvClient};
+
+/// A revocation in the background waits this long for the cluster, which is enough for a reboot of all
+/// members.
+const REVOCATION_RETRY_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The duty to revoke a lease. Dropping it starts the revocation in the background, and never blocks or
 /// panics. If the runtime has shut down, the lease is left to expire.
@@ -44,8 +50,17 @@ impl OwnedLease {
 impl Drop for OwnedLease {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.runtime.spawn(revoke(self.client.clone(), id));
+            self.runtime.spawn(revoke_after_outage(self.client.clone(), id));
         }
+    }
+}
+
+/// A new leader restarts the time of every lease, so a lease that is left in an outage could block its lock
+/// for a whole time to live afterwards.
+async fn revoke_after_outage(client: KvClient, id: u64) {
+    let deadline = Deadline::after(REVOCATION_RETRY_MAX);
+    while revoke(client.clone(), id).await.is_err_and(|error| error.is_passing()) && !deadline.has_passed() {
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

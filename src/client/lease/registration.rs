@@ -12,6 +12,12 @@ use super::renewal::Renewal;
 use super::{RETRY_PAUSE, leased_put};
 use crate::{ClientError, KvClient};
 
+/// Refusals that end without a change to the program, such as once an operator has freed disk space.
+const PASSING_CODES: [&str; 3] = ["disk_full", "too_many_leases", "session_expired"];
+
+/// Pause after such a refusal. It is longer than after an outage, because it may last for hours.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
 /// A key that exists while this process lives, such as its entry in a directory of services.
 /// [`KvClient::register`] makes one.
 ///
@@ -54,6 +60,7 @@ impl KvClient {
     ///
     /// Give each process a key of its own. A registration excludes no other: it overwrites the key, and
     /// leaves a later writer's value alone until the key is deleted or must be put again after an outage.
+    /// A later [`KvClient::put`] also detaches the key from its lease, so that it outlives the registration.
     ///
     /// # Errors
     ///
@@ -85,9 +92,9 @@ impl Registration {
     /// Waits until the registration has ended permanently, and returns the reason. The future can be dropped
     /// at any time, and need not be awaited.
     ///
-    /// An outage never ends a registration. An error that waiting cannot resolve does, such as a withdrawn
-    /// permission. So does a disaster recovery of the cluster, after which the program must build a new
-    /// client.
+    /// Neither an outage nor a full disk ends a registration. An error that waiting cannot resolve does, such
+    /// as a withdrawn permission. So does a disaster recovery of the cluster, after which the program must
+    /// build a new client with the new cluster ID, for example in `ASPEN_CLUSTER_ID`.
     pub async fn ended(&self) -> ClientError {
         let mut end = self.end.clone();
         let reason = end.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
@@ -135,13 +142,24 @@ impl Registrant {
                 reason = renewal.keep_alive(Duration::ZERO) => reason,
                 reason = self.client.clone().loss_of(self.key.clone(), created) => reason,
             };
-            let again = async {
-                self.pause_after(reason).await?;
-                self.enter().await
-            };
-            (renewal, created) = match again.await {
+            (renewal, created) = match self.return_after(reason).await {
                 Ok(entered) => entered,
                 Err(error) => return error,
+            };
+        }
+    }
+
+    /// Puts the key again after `error`. Unlike the first put, it also waits through passing refusals.
+    async fn return_after(&mut self, mut error: ClientError) -> Result<(Renewal, Revision), ClientError> {
+        loop {
+            if PASSING_CODES.contains(&error.code()) {
+                tokio::time::sleep(REFUSED_PAUSE).await;
+            } else {
+                self.pause_after(error).await?;
+            }
+            error = match self.enter_once().await {
+                Err(error) => error,
+                entered => return entered,
             };
         }
     }

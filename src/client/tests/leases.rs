@@ -10,15 +10,6 @@ fn found(mod_revision: u64) -> Act {
     Act::Answer(200, json!({"revision": mod_revision, "kvs": [kv], "more": false}))
 }
 
-async fn await_requests(node: &FakeNode, count: usize) {
-    let arrived = async {
-        while node.requests().len() < count {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), arrived).await.expect("the request arrives");
-}
-
 #[tokio::test]
 async fn hold_that_is_cancelled_during_its_grant_or_its_put_revokes_the_lease() {
     let answer = Arc::new(Notify::new());
@@ -124,4 +115,24 @@ async fn put_with_a_time_to_live_keeps_its_lease_if_the_outcome_is_unknown() {
     let node = FakeNode::start([granted(60), Act::Answer(200, json!({"ok": true}))]).await;
     assert!(client(&[node.address]).put_with_ttl("a", "", 60).await.unwrap_err().is_outcome_unknown());
     assert_eq!(node.requests().len(), 2);
+}
+
+#[tokio::test]
+async fn dropped_lease_is_revoked_after_an_outage_that_outlasts_the_timeout() {
+    let node = FakeNode::start([granted(600), Act::Hang, written(5)]).await;
+    drop(client_within(&[node.address], Duration::from_secs(2)).keep_lease(600).await.unwrap());
+    await_requests(&node, 3).await;
+    assert_eq!(node.requests()[1..3], [Json::Null, Json::Null], "a revocation has no body");
+}
+
+#[tokio::test]
+async fn registration_returns_after_a_full_disk() {
+    let deleted = Act::Answer(200, json!({"revision": 6, "kvs": [], "more": false}));
+    let full = Act::Answer(507, json!({"error": ErrorBody::new("disk_full", "it is full", "free space")}));
+    let first = [granted(600), written(5), found(5), deleted];
+    let again = [granted(600), full, granted(600), written(7), Act::Hang];
+    let node = FakeNode::start(first.into_iter().chain(again)).await;
+    let registration = client(&[node.address]).register("a", "1", 600).await.unwrap();
+    await_requests(&node, 9).await;
+    assert!(registration.ended().now_or_never().is_none());
 }

@@ -124,6 +124,17 @@ async fn watch_returns_its_buffer_before_an_error_and_then_tries_again() {
     assert_eq!(changes.unwrap().revision, Revision(2));
 }
 
+#[tokio::test]
+async fn watch_reports_no_outage_from_before_the_wait() {
+    let node = FakeNode::start([Act::Hang]).await;
+    let mut watch =
+        client_within(&[node.address], Duration::from_millis(500)).watch(&KeyRange::all(), None).unwrap();
+    assert!(in_time(watch.next()).await.unwrap_err().is_outage());
+    await_requests(&node, node.requests().len() + 2).await;
+    assert!(watch.next().now_or_never().is_none(), "an attempt that failed earlier is not reported");
+    assert!(in_time(watch.next()).await.unwrap_err().is_outage());
+}
+
 #[test]
 fn watch_that_was_made_outside_a_runtime_opens_when_it_is_read() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

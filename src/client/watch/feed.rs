@@ -119,7 +119,7 @@ impl Feed {
                     Ok(()) | Err(_) => (None, false),
                 },
                 Err(error) => {
-                    let is_final = !error.is_outage();
+                    let is_final = !error.is_passing();
                     (Some(error), is_final)
                 }
             };

@@ -58,11 +58,36 @@ enum Kind {
     HoldUnless,
     NewWatch,
     NewMirror,
+    Update,
+    PutWithTtl,
+    KeptLease,
+    Lock,
+    FencedPut,
+    Registration,
 }
 
-const KINDS: [Kind; 12] = {
+const KINDS: [Kind; 18] = {
     use Kind::*;
-    [Put, RetriedPut, Delete, Get, Status, Backup, Grant, Renewal, Hold, HoldUnless, NewWatch, NewMirror]
+    [
+        Put,
+        RetriedPut,
+        Delete,
+        Get,
+        Status,
+        Backup,
+        Grant,
+        Renewal,
+        Hold,
+        HoldUnless,
+        NewWatch,
+        NewMirror,
+        Update,
+        PutWithTtl,
+        KeptLease,
+        Lock,
+        FencedPut,
+        Registration,
+    ]
 };
 
 /// A caller with a client of its own, which therefore gains nothing from another caller's failover.
@@ -90,7 +115,11 @@ impl Caller {
     /// Makes calls of one kind until enough have succeeded. Returns the keys whose puts were acknowledged.
     async fn repeat(mut self, kind: Kind, prefix: &str, lease: u64) -> Vec<Bytes> {
         let (mut successes, mut dropped, mut written) = (0, 0, Vec::new());
-        let wait_max_ms = if matches!(kind, Kind::RetriedPut) { PATIENT_MS } else { IMPATIENT_MS };
+        let wait_max_ms = if matches!(kind, Kind::RetriedPut | Kind::FencedPut | Kind::Registration) {
+            PATIENT_MS
+        } else {
+            IMPATIENT_MS
+        };
         while successes < SUCCESSES_COUNT {
             let key = Bytes::from(format!("{prefix}{kind:?}-{}", self.rng.random::<u64>()));
             let lock = format!("locks/{prefix}{kind:?}");
@@ -100,7 +129,11 @@ impl Caller {
                 Some(Err(error)) => assert!(error.is_outage(), "{kind:?}: {error}"),
                 Some(Ok(held)) => {
                     successes += 1;
-                    written.extend(matches!(kind, Kind::Put | Kind::RetriedPut).then_some(key));
+                    let is_put = matches!(
+                        kind,
+                        Kind::Put | Kind::RetriedPut | Kind::Update | Kind::PutWithTtl | Kind::FencedPut
+                    );
+                    written.extend(is_put.then_some(key));
                     if let Some(lease) = held {
                         // The lease is gone if an attempt without an answer has revoked it.
                         let revoked = self.client.revoke_lease(lease).await;
@@ -156,6 +189,19 @@ async fn call(
         }
         Kind::NewWatch => client.watch(&KeyRange::key(key), None)?.started().await?,
         Kind::NewMirror => _ = client.mirror(key).await?,
+        // The change is made whatever the key holds, so a second attempt would raise the key's version.
+        Kind::Update => _ = client.update(key, |_| Some("")).await?,
+        Kind::PutWithTtl => _ = client.put_with_ttl(key, "", QUEUE_TTL_S).await?,
+        Kind::KeptLease => client.keep_lease(QUEUE_TTL_S).await?.revoke().await?,
+        Kind::Lock => drop(client.lock(lock, QUEUE_TTL_S).await?),
+        Kind::FencedPut => {
+            let lock = client.lock(lock, QUEUE_TTL_S).await?;
+            lock.put(key, "").await?;
+            lock.release().await?;
+        }
+        Kind::Registration => {
+            client.register([b"registered/", &key[..]].concat(), "", QUEUE_TTL_S).await?.deregister().await?;
+        }
     }
     Ok(None)
 }
@@ -258,4 +304,9 @@ async fn dropped_calls_cost_no_failover_and_no_event_and_no_write_applies_twice(
     let twice: Vec<_> =
         list(&client, "keys/", revision).await.into_iter().filter(|kv| kv.version != 1).collect();
     assert_eq!(twice, []);
+    eventually("no dropped call has left a waiter or a registration", async || {
+        let left = [client.count_prefix("locks/").await, client.count_prefix("registered/").await];
+        left.iter().all(|count| matches!(count, Ok(0)))
+    })
+    .await;
 }
