@@ -117,7 +117,7 @@ impl<T> Mirror<T> {
     pub async fn changed(&mut self) {
         if self.views.changed().await.is_err() {
             // The task has ended with its runtime, so the last view stays.
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 }

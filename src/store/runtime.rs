@@ -49,12 +49,11 @@ where
 }
 
 /// Runs work on a blocking thread, without waiting for it. Outside a runtime and in the simulation, the work
-/// runs at once on the calling thread. A panic raises the alarm that watches the calling task.
+/// runs at once on the calling thread.
 pub fn hand_off(work: impl FnOnce() + Send + 'static) {
     #[cfg(not(madsim))]
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        let alarm = PanicAlarm::current();
-        runtime.spawn_blocking(move || alarm.run(work));
+        runtime.spawn_blocking(work);
         return;
     }
     work();

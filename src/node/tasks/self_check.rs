@@ -174,7 +174,8 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
 /// copies once the cluster is healthy, but a full disk keeps the cluster from becoming healthy.
 fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     let finding = kept_copies(node, dir)?;
-    Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })
+    let action = set_aside_advice(dir).unwrap_or(finding.action);
+    Some(Finding::new(finding.severity, &finding.code, finding.message, action))
 }
 
 /// Like `no_disk_space`, for a disk that lacks inodes. The code is the same, because the leader acts on it.

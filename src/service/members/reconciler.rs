@@ -198,6 +198,7 @@ impl Reconciler {
 
     fn publish(&self, view: &View, mut findings: Vec<Finding>) {
         if let Some((step, _)) = &self.tenure.due {
+            let change = step.change().unwrap_or_default();
             let step = step.describe(view);
             findings.push(match &self.tenure.failure {
                 None => Finding::new(
@@ -205,7 +206,9 @@ impl Reconciler {
                     "membership_changes",
                     format!("the leader is about to {step}"),
                     "wait",
-                ),
+                )
+                .about(change.promote.into_iter().chain(change.remove)),
+                // This finding lists no member, so that the doctor still gives its own advice on each.
                 Some(error) => {
                     let message = format!("the leader has failed to {step}, and keeps trying: {error}");
                     Finding::new(Severity::Warning, "membership_waits", message, "resolve the other findings")

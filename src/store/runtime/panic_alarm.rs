@@ -31,7 +31,7 @@ impl PanicAlarm {
     }
 
     /// Returns a future that raises the alarm if `task` panics. The alarm also watches the tasks that
-    /// openraft spawns from `task`, and the work that `task` passes to [`hand_off`](super::hand_off).
+    /// openraft spawns from `task`.
     pub fn watch<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
         #[cfg(not(madsim))]
         let task = CURRENT.scope(self.clone(), task);
@@ -78,7 +78,7 @@ mod tests {
     use openraft::AsyncRuntime;
 
     use super::*;
-    use crate::runtime::{Runtime, hand_off};
+    use crate::runtime::Runtime;
 
     async fn reason(alarm: &PanicAlarm) -> String {
         tokio::time::timeout(Duration::from_secs(30), alarm.raised()).await.expect("the alarm is raised")
@@ -104,12 +104,5 @@ mod tests {
         own.watch(async { drop(Runtime::spawn(core)) }).await;
         assert_eq!(reason(&own).await, "a task panicked: no such follower");
         assert_eq!(other.raised().now_or_never(), None);
-    }
-
-    #[tokio::test]
-    async fn work_that_is_handed_to_a_thread_inherits_the_alarm() {
-        let alarm = PanicAlarm::default();
-        alarm.spawn(async { hand_off(|| panic!("no such watch")) });
-        assert_eq!(reason(&alarm).await, "a task panicked: no such watch");
     }
 }

@@ -223,7 +223,8 @@ impl Writer {
     pub(super) fn report_panic(&self, message: &str) {
         use crate::files::corruption::{FaultLocation, StorageFault};
 
-        let problem = format!("its writer panicked: {message}");
+        let problem =
+            format!("its writer panicked, which is a bug in Aspen and no fault of the disk: {message}");
         self.shared.alarm.raise(StorageFault::failure(&self.shared.path, FaultLocation::File, problem));
     }
 
