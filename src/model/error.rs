@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-use super::release::{HIQLITE_UNAVAILABLE, is_from_hiqlite};
 use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
 
 /// Where the leader is, as far as the answering node knows.
@@ -382,12 +381,6 @@ pub enum KvError {
 }
 
 impl KvError {
-    /// Builds the [`Self::NoQuorum`] error for a node that cannot reach its Hiqlite cluster, or finds no
-    /// leader there.
-    pub fn hiqlite_unavailable(waited_ms: u64, reason: &str) -> Self {
-        Self::NoQuorum { waited_ms, reason: format!("{HIQLITE_UNAVAILABLE}{reason}") }
-    }
-
     /// The error's stable name, for programs.
     pub fn code(&self) -> &'static str {
         match self {
@@ -459,7 +452,7 @@ impl KvError {
             Self::Compacted { .. } => "use a newer revision",
             Self::FutureRevision { .. } => "use a revision that exists",
             Self::NotLeader { .. } => "send the request to the leader, or try again",
-            Self::NoQuorum { reason, .. } if is_from_hiqlite(reason) => {
+            Self::NoQuorum { .. } if self.is_hiqlite_unavailable() => {
                 "check that a majority of Hiqlite's voters is running and reachable, and that all nodes agree on hiqlite.tls and the secrets"
             }
             Self::NoQuorum { .. } => {

@@ -7,22 +7,25 @@
 
 use super::json::AuditRecordForm;
 use super::status::{Explanation, Finding, MemberReport, Status};
-use super::{AuditRecord, MemberCheck, NodeId, NodeReport};
-
-/// Separates the clauses of a status' `detail`. `aspen status` of releases up to 0.1.7 takes the first clause
-/// as its headline.
-pub(crate) const CLAUSE_SEPARATOR: &str = "; ";
+use super::{AuditRecord, KvError, MemberCheck, NodeId, NodeReport};
 
 /// Begins the `reason` of a `KvError::NoQuorum` of the backend `hiqlite`. That released variant has no field
 /// from which `KvError::action` could choose its advice.
-pub(crate) const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
+const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 
 /// The first release whose findings have `node_ids`.
 const NODE_IDS_SINCE: [u32; 3] = [0, 1, 8];
 
-/// Whether the `reason` of a `KvError::NoQuorum` comes from `KvError::hiqlite_unavailable`.
-pub(crate) fn is_from_hiqlite(reason: &str) -> bool {
-    reason.starts_with(HIQLITE_UNAVAILABLE)
+impl KvError {
+    /// Builds the [`Self::NoQuorum`] error for a node that cannot reach its Hiqlite cluster, or finds no
+    /// leader there.
+    pub fn hiqlite_unavailable(waited_ms: u64, reason: &str) -> Self {
+        Self::NoQuorum { waited_ms, reason: format!("{HIQLITE_UNAVAILABLE}{reason}") }
+    }
+
+    pub(crate) fn is_hiqlite_unavailable(&self) -> bool {
+        matches!(self, Self::NoQuorum { reason, .. } if reason.starts_with(HIQLITE_UNAVAILABLE))
+    }
 }
 
 /// Works out which release a node runs. Releases 0.1.1 and 0.1.2 both report their version as 0.1.0.
@@ -88,7 +91,7 @@ impl Status {
     /// Returns the status' `explanation`. Releases up to 0.1.7 send only `detail`, whose first clause then
     /// becomes the summary, and the rest one remark.
     pub fn explain(&self) -> Explanation {
-        match (&self.explanation, self.detail.split_once(CLAUSE_SEPARATOR)) {
+        match (&self.explanation, self.detail.split_once(Explanation::CLAUSE_SEPARATOR)) {
             (Some(explanation), _) => explanation.clone(),
             (None, Some((first, rest))) => {
                 Explanation { remarks: vec![rest.to_owned()], ..Explanation::new(first) }

@@ -1,5 +1,4 @@
 use super::*;
-use crate::KvError;
 use crate::status::Overview;
 
 /// The reply of a leader of release 0.1.7, whose cluster has an unreachable voter and a waiting learner.

@@ -6,7 +6,6 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 use crate::ClusterStatus;
-use crate::release::CLAUSE_SEPARATOR;
 
 /// The cluster as one node sees it, without asking another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +64,10 @@ pub struct Explanation {
 }
 
 impl Explanation {
+    /// Separates the clauses of a status' `detail`. `aspen status` of releases up to 0.1.7 takes the first
+    /// clause as its headline, so this must stay stable.
+    pub(crate) const CLAUSE_SEPARATOR: &str = "; ";
+
     /// An explanation that has only a summary.
     pub fn new(summary: impl Into<String>) -> Self {
         Self { summary: summary.into(), ..Self::default() }
@@ -81,7 +84,7 @@ impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.summary)?;
         for clause in self.action.iter().chain(&self.remarks) {
-            write!(f, "{CLAUSE_SEPARATOR}{clause}")?;
+            write!(f, "{}{clause}", Self::CLAUSE_SEPARATOR)?;
         }
         self.stage.iter().try_for_each(|stage| write!(f, " (state: {stage})"))
     }
