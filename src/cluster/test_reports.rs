@@ -61,3 +61,8 @@ pub(crate) fn vitals(view: &mut MemberView) -> &mut NodeVitals {
 pub(crate) fn findings(view: &mut MemberView) -> &mut Vec<Finding> {
     &mut view.report.as_mut().unwrap().vitals.as_mut().unwrap().findings
 }
+
+/// Makes the report that of an early release.
+pub(crate) fn drop_vitals(view: &mut MemberView) {
+    view.report.as_mut().unwrap().vitals = None;
+}

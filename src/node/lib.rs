@@ -137,15 +137,16 @@ async fn run_on_raft(
     // stop request, while the node transfers leadership.
     let tasks_stop = CancellationToken::new();
     let tls_settings = Banner::tls_settings(&context.settings);
-    let node = match (context.failure.is_some(), Node::start(context, &stop, tasks_stop.clone()).await) {
-        (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
-            return Err(error);
-        }
-        // The process has already restarted once to examine its data directory, and the start still failed.
-        // Return `TaskFailed`, so that it does not restart and examine the directory again.
-        (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
-        (_, Ok(node)) => node,
-    };
+    let node =
+        match (context.failure.is_some(), Box::pin(Node::start(context, &stop, tasks_stop.clone())).await) {
+            (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
+                return Err(error);
+            }
+            // The process has already restarted once to examine its data directory, and the start still failed.
+            // Return `TaskFailed`, so that it does not restart and examine the directory again.
+            (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
+            (_, Ok(node)) => node,
+        };
     readiness.started(&node.api);
     announce(&node.banner(tls_settings));
     os::systemd::ready(&node.running.cluster.status());

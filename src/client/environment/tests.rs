@@ -62,7 +62,9 @@ fn unusable_variable_is_named_and_no_secret_is_shown() {
         (PASSWORD, "", "ASPEN_USER needs a password"),
         ("ASPEN_CONFIG", &lines, "ASPEN_ADDR is not set"),
     ] {
-        let error = builder(&[(USER, "ann"), (variable, value)]).unwrap_err().to_string();
+        let user = [PASSWORD, PASSWORD_FILE].contains(&variable).then_some((USER, "ann"));
+        let variables: Vec<_> = user.into_iter().chain([(variable, value)]).collect();
+        let error = builder(&variables).unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
 }

@@ -5,8 +5,7 @@ use futures::FutureExt;
 use super::*;
 
 fn found(mod_revision: u64) -> Act {
-    let kv =
-        json!({"key": "YQ==", "value": "", "create_revision": 1, "mod_revision": mod_revision, "version": 1});
+    let kv = json!({"key": "YQ==", "value": "", "create_revision": 1, "mod_revision": mod_revision, "version": 1, "lease": 0});
     Act::Answer(200, json!({"revision": mod_revision, "kvs": [kv], "more": false}))
 }
 
@@ -50,7 +49,7 @@ async fn lease_is_reported_as_lost_a_tenth_of_its_time_before_it_can_expire() {
 async fn renewal_outlives_a_cancelled_lost_and_counts_from_its_sending() {
     let (asked, answer) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (on_request, may_answer) = (asked.clone(), answer.clone());
-    let own = json!({"key": "bG9jay83", "value": "", "create_revision": 5, "mod_revision": 5, "version": 1});
+    let own = json!({"key": "bG9jay83", "value": "", "create_revision": 5, "mod_revision": 5, "version": 1, "lease": 7});
     let reply = json!({
         "lease": 7, "ttl_s": 600, "revision": 5, "kvs": [own], "more": false,
         "succeeded": true, "results": [], "replayed": false

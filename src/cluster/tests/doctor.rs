@@ -7,7 +7,7 @@ use aspen_model::{
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_service::doctor::{Fingerprints, Occupant, diagnose};
 
-use crate::test_reports::{findings, healthy, report, vitals};
+use crate::test_reports::{drop_vitals, findings, healthy, report, vitals};
 
 /// The relay on the machine of node 1.
 const RELAY: &str = "http://192.0.2.1:4602/";
@@ -207,7 +207,7 @@ fn a_relay_fails_with_its_voter_unless_another_running_member_serves_one() {
 
     let mut with_old_voter = behind_nat(1).serving(4, "192.0.2.4:4602");
     with_old_voter.members[3].relay_url = two_relays.members[3].relay_url.clone();
-    report(with_old_voter.view(3)).vitals = None;
+    drop_vitals(with_old_voter.view(3));
     report(with_old_voter.view(3)).version = "0.1.0".to_owned();
     with_old_voter.expect(&["1"], &["relay_on_member", "relayed_path", "versions_differ"]);
 }
@@ -259,7 +259,7 @@ fn releases_that_report_the_same_version_are_distinguished() {
     for (id, version) in [(1, "0.1.3"), (2, "0.1.0"), (3, "0.1.0")] {
         report(cluster.view(id)).version = version.to_owned();
     }
-    report(cluster.view(3)).vitals = None;
+    drop_vitals(cluster.view(3));
     let Diagnosis { findings, members, .. } = cluster.diagnose();
     let versions = "0.1.1 on 3; 0.1.2 on 2; 0.1.3 on 1";
     assert!(findings.iter().any(|finding| finding.message.ends_with(versions)), "{findings:?}");

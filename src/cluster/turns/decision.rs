@@ -110,7 +110,7 @@ mod tests {
 
     use super::Condition::{Absent, Behind, Serving, Stopping, Waiting};
     use super::*;
-    use crate::test_reports::{findings, healthy, report, vitals};
+    use crate::test_reports::{drop_vitals, findings, healthy, report, vitals};
 
     /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for
     /// `unfit_s`.
@@ -168,7 +168,7 @@ mod tests {
             vitals(view).restart = Some(turn);
             assert_eq!(Condition::of(view.report.as_ref(), Some(100)), condition);
         }
-        report(view).vitals = None;
+        drop_vitals(view);
         assert_eq!(
             [100, 101].map(|index| Condition::of(view.report.as_ref(), Some(index))),
             [Serving, Behind]
