@@ -105,7 +105,8 @@ impl FakeNode {
                     trigger.notified().await;
                     (StatusCode::from_u16(status).unwrap(), said, axum::Json(body))
                 }
-                Act::HangUp => panic!("the fake node hangs up"),
+                // Unlike `panic!`, this prints no backtrace, which can take seconds.
+                Act::HangUp => std::panic::resume_unwind(Box::new(())),
                 Act::Hang => pending().await,
             }
         });

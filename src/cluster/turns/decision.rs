@@ -110,7 +110,7 @@ mod tests {
 
     use super::Condition::{Absent, Behind, Serving, Stopping, Waiting};
     use super::*;
-    use crate::test_reports::{drop_vitals, findings, healthy, report, vitals};
+    use crate::test_reports::{drop_vitals, findings, healthy, vitals};
 
     /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for
     /// `unfit_s`.

@@ -90,6 +90,21 @@ const KINDS: [Kind; 18] = {
     ]
 };
 
+impl Kind {
+    /// The longest wait for a call of this kind, after `dropped` such calls were dropped.
+    fn wait_max_ms(self, dropped: u64) -> u64 {
+        use Kind::*;
+        match self {
+            Put | Delete | Get | Grant | Renewal | NewWatch => IMPATIENT_MS,
+            RetriedPut | FencedPut | Registration => PATIENT_MS,
+            // These take several steps, which a busy machine may never finish within a fixed short time.
+            Status | Backup | Hold | HoldUnless | NewMirror | Update | PutWithTtl | KeptLease | Lock => {
+                PATIENT_MS.min(IMPATIENT_MS + dropped * IMPATIENT_MS / 10)
+            }
+        }
+    }
+}
+
 /// A caller with a client of its own, which therefore gains nothing from another caller's failover.
 struct Caller {
     client: KvClient,
@@ -115,14 +130,10 @@ impl Caller {
     /// Makes calls of one kind until enough have succeeded. Returns the keys whose puts were acknowledged.
     async fn repeat(mut self, kind: Kind, prefix: &str, lease: u64) -> Vec<Bytes> {
         let (mut successes, mut dropped, mut written) = (0, 0, Vec::new());
-        let wait_max_ms = if matches!(kind, Kind::RetriedPut | Kind::FencedPut | Kind::Registration) {
-            PATIENT_MS
-        } else {
-            IMPATIENT_MS
-        };
         while successes < SUCCESSES_COUNT {
             let key = Bytes::from(format!("{prefix}{kind:?}-{}", self.rng.random::<u64>()));
             let lock = format!("locks/{prefix}{kind:?}");
+            let wait_max_ms = kind.wait_max_ms(dropped);
             let call = call(&self.client, kind, key.clone(), lock, lease);
             match or_drop(&mut self.rng, wait_max_ms, call).await {
                 None => dropped += 1,
