@@ -14,7 +14,7 @@ mod renewal;
 use std::time::Duration;
 
 use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
-use aspen_model::{Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest};
+use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Reply, Revision, TxnRequest};
 use bytes::Bytes;
 use hyper::Method;
 
@@ -90,8 +90,9 @@ impl KvClient {
     }
 
     /// Sets a key that the cluster deletes after `ttl_s` seconds, and returns the write's reply and the key's
-    /// new lease. The cluster raises a time of less than 2 s to 2 s. A later [`KvClient::put`] makes the key
-    /// permanent, whereas [`KvClient::update`] keeps its lease.
+    /// new lease. The cluster raises a time of less than 2 s to 2 s. The time counts from the grant of that
+    /// lease, just before the put. A later [`KvClient::put`] makes the key permanent, whereas
+    /// [`KvClient::update`] keeps its lease.
     ///
     /// Each call grants a lease, which lasts for its whole time even if the key is overwritten, and a cluster
     /// has a limit of leases. So to extend a key's life often, call [`KvClient::renew_lease`], or use
@@ -147,11 +148,15 @@ impl KvClient {
         is_lease_gone(error) || error.is_passing() && (lease.is_some() || self.seen() > Revision(0))
     }
 
-    /// Waits until `key`, which was created at the revision `created`, is deleted.
-    async fn await_end_of(&self, key: &Bytes, created: Revision) -> Result<(), ClientError> {
+    /// Waits until `key` is deleted, or `is_same` no longer recognizes it.
+    async fn await_end_of(
+        &self,
+        key: &Bytes,
+        is_same: impl Fn(&KeyValue) -> bool,
+    ) -> Result<(), ClientError> {
         loop {
             let read = self.range(KeyRange::key(key.clone())).await?;
-            if read.range.kvs.first().is_none_or(|kv| kv.create_revision != i64::from(created)) {
+            if read.range.kvs.first().is_none_or(|kv| !is_same(kv)) {
                 return Ok(());
             }
             let mut watch = self.watch(&KeyRange::key(key.clone()), Some(read.revision.next()))?;
@@ -164,9 +169,9 @@ impl KvClient {
 
     /// Like [`Self::await_end_of`], but waits through outages, and returns the loss of the key as an error.
     /// It also returns after a disaster recovery, which may have lost the key.
-    async fn loss_of(self, key: Bytes, created: Revision) -> ClientError {
+    async fn loss_of(self, key: Bytes, is_same: impl Fn(&KeyValue) -> bool + Copy) -> ClientError {
         loop {
-            match Box::pin(self.await_end_of(&key, created)).await {
+            match Box::pin(self.await_end_of(&key, is_same)).await {
                 Ok(()) => return ClientError::OutOfQueue { key },
                 Err(error) if error.is_after_recovery() => return error,
                 // The key also counts as lost if the renewals of its lease, which run concurrently, fail for
@@ -191,6 +196,11 @@ impl KvClient {
 fn leased_put(key: &[u8], value: impl Into<Bytes>, lease: u64) -> TxnRequest {
     let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key.to_vec(), value) };
     TxnRequest { success: vec![put.into()], ..TxnRequest::default() }
+}
+
+/// Returns a check that a key is still the one that was created at the revision `created`.
+fn created_at(created: Revision) -> impl Fn(&KeyValue) -> bool + Copy {
+    move |kv| kv.create_revision == i64::from(created)
 }
 
 fn is_lease_gone(error: &ClientError) -> bool {

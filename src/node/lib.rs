@@ -142,8 +142,8 @@ async fn run_on_raft(
             (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
                 return Err(error);
             }
-            // The process has already restarted once to examine its data directory, and the start still failed.
-            // Return `TaskFailed`, so that it does not restart and examine the directory again.
+            // The process has already restarted once to examine its data directory, and the start still
+            // failed. Return `TaskFailed`, so that it does not restart and examine the directory again.
             (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
             (_, Ok(node)) => node,
         };

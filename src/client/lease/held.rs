@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::owned::OwnedLease;
 use super::renewal::Renewal;
-use super::{RETRY_PAUSE, leased_put};
+use super::{RETRY_PAUSE, created_at, leased_put};
 use crate::{ClientError, KvClient};
 
 /// A lock or leadership whose lease is renewed only while [`Held::lost`] is awaited. If it is dropped, the
@@ -176,7 +176,7 @@ impl KvClient {
     async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<(), ClientError> {
         let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
         while let Some(before) = self.find_in_queue(name, newest_before).await? {
-            self.await_end_of(&before.key, before.create_revision.into()).await?;
+            self.await_end_of(&before.key, created_at(before.create_revision.into())).await?;
         }
         // All older keys are gone and cannot come back. So this client holds the lock, provided that its own
         // key still exists.
@@ -236,7 +236,8 @@ impl Held {
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         loop {
             if self.deletion.is_empty() {
-                self.deletion.spawn(self.renewal.client.clone().loss_of(self.key.clone(), self.created));
+                self.deletion
+                    .spawn(self.renewal.client.clone().loss_of(self.key.clone(), created_at(self.created)));
             }
             let ended = tokio::select! {
                 error = self.renewal.keep_alive(left) => return error,

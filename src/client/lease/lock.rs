@@ -1,12 +1,18 @@
 //! [`Lock`], the front of a lock's queue on a lease that renews itself.
 
-use aspen_model::{Compare, PutRequest, Reply, RequestOp, Revision, TxnRequest};
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::{Compare, KeyValue, PutRequest, Reply, RequestOp, Revision, TxnRequest};
 use bytes::Bytes;
 
 use super::held::{Held, fence};
 use super::kept::Lease;
-use super::{is_lease_gone, leased_put};
+use super::{created_at, is_lease_gone, leased_put};
 use crate::{ClientError, KvClient};
+
+/// A restore gives each key a `mod_revision` at least this far above every earlier revision, and keeps its
+/// `create_revision`. It can thus bring back the key of a holder that has lost the lock. Nodes must keep this
+/// gap (`RESTORE_REVISION_GAP`).
+const RESTORE_GAP: i64 = 1_000_000_000;
 
 /// A lock or leadership that this client holds. [`KvClient::lock`] and [`KvClient::campaign`] wait for one.
 ///
@@ -19,6 +25,9 @@ use crate::{ClientError, KvClient};
 /// A process can be paused at any point, lose the lock, and continue as if it still held it. So await
 /// [`Lock::lost`] beside the work to stop it in time, and also have each write checked where it is applied.
 /// In Aspen, use [`Lock::put`] or [`Lock::write`]. To another system, send [`Lock::token`].
+///
+/// A restore of a backup can bring back the key of an earlier holder. So it ends every lock that was held or
+/// waited for at that time. Drop the handle, and acquire the lock again.
 ///
 /// ```no_run
 /// # use aspen_client::{ClientError, KvClient};
@@ -86,9 +95,16 @@ impl KvClient {
         ttl_s: u64,
     ) -> Result<Lock, ClientError> {
         let Held { renewal, key, created, .. } = self.hold(name.as_ref().to_vec(), value, ttl_s).await?;
-        let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), created));
+        let is_same =
+            move |kv: &KeyValue| created_at(created)(kv) && kv.mod_revision < restored_from(created);
+        let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), is_same));
         Ok(Lock { lease, key, token: created })
     }
+}
+
+/// The lowest `mod_revision` that a restore can give to a key that was created at `created`.
+fn restored_from(created: Revision) -> i64 {
+    i64::from(created).saturating_add(RESTORE_GAP)
 }
 
 impl Lock {
@@ -103,10 +119,11 @@ impl Lock {
         &self.key
     }
 
-    /// A comparison that is true only while this client holds the lock, for a [transaction](KvClient::txn)
-    /// that has other comparisons too.
-    pub fn fence(&self) -> Compare {
-        fence(&self.key, self.token)
+    /// Comparisons that are all true only while this client holds the lock, for a
+    /// [transaction](KvClient::txn) that has other comparisons too.
+    pub fn fence(&self) -> Vec<Compare> {
+        let restored = TargetUnion::ModRevision(restored_from(self.token));
+        vec![fence(&self.key, self.token), Compare::new(self.key.clone(), CompareResult::Less, restored)]
     }
 
     /// Sets a key, but only if this client still holds the lock when the cluster applies the write. The key
@@ -132,15 +149,17 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// [`ClientError::OutOfQueue`] if the lock is lost, in which case nothing was written. For the others,
-    /// see [`ClientError`].
+    /// [`ClientError::OutOfQueue`] if the lock is lost, in which case nothing was written. That error counts
+    /// as an [outage](ClientError::is_outage), but only acquiring the lock again helps. For the others, see
+    /// [`ClientError`].
     pub async fn write(&self, operations: Vec<RequestOp>) -> Result<Reply, ClientError> {
-        let txn = TxnRequest { compare: vec![self.fence()], success: operations, failure: Vec::new() };
+        let txn = TxnRequest { compare: self.fence(), success: operations, failure: Vec::new() };
         let reply = self.lease.client.txn(txn).await?;
         if reply.succeeded() { Ok(reply) } else { Err(self.lease.lose(self.out_of_queue())) }
     }
 
-    /// Replaces the value that was given to [`KvClient::campaign`].
+    /// Replaces the value that was given to [`KvClient::campaign`]. A billion revisions after the campaign
+    /// began, that looks like a restore, and ends the leadership.
     ///
     /// # Errors
     /// Those of [`Lock::write`].

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::owned::OwnedLease;
 use super::renewal::Renewal;
-use super::{RETRY_PAUSE, leased_put};
+use super::{RETRY_PAUSE, created_at, leased_put};
 use crate::{ClientError, KvClient};
 
 /// Refusals that end without a change to the program, such as once an operator has freed disk space.
@@ -140,7 +140,7 @@ impl Registrant {
         loop {
             let reason = tokio::select! {
                 reason = renewal.keep_alive(Duration::ZERO) => reason,
-                reason = self.client.clone().loss_of(self.key.clone(), created) => reason,
+                reason = self.client.clone().loss_of(self.key.clone(), created_at(created)) => reason,
             };
             (renewal, created) = match self.return_after(reason).await {
                 Ok(entered) => entered,

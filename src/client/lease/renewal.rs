@@ -145,5 +145,5 @@ async fn renew_once(client: KvClient, id: u64, ttl: Duration, ends: Moment) -> R
 
 /// Returns the error for a lease that has gone without a renewal for the time `waited`.
 pub(super) fn not_renewed(client: &KvClient, waited: Duration) -> ClientError {
-    client.unanswered(waited, "the lease was not renewed in time")
+    client.unanswered(waited, "the lease was not renewed in time, or this process was paused")
 }

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::cluster::{Cluster, client_of};
 use crate::support::node::Node;
+use crate::support::programs::aspen_at;
 use crate::support::{PATIENCE, eventually, programs, wait_until};
 
 /// No lease with this time to live expires or is renewed during a test.
@@ -297,6 +298,37 @@ async fn dropped_lock_is_released_beside_a_paused_member() {
     await_leases(&cluster.nodes[(follower + 1) % 3].client(), &[]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_brings_back_no_earlier_holder_of_a_lock() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (client, file) = (cluster.client(), cluster.dir().join("backup"));
+    let aspen = |words: &[&str]| {
+        let output = aspen_at(cluster.nodes[0].http()).args(words).arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    let earlier = client.lock("lock", LONG_TTL_S).await.unwrap();
+    let untouched = client.campaign("election", "a", LONG_TTL_S).await.unwrap();
+    untouched.proclaim("b").await.unwrap();
+    untouched.put("before", "").await.unwrap();
+    aspen(&["backup"]);
+    client.delete(earlier.key().to_vec()).await.unwrap();
+    let later = client.lock("lock", LONG_TTL_S).await.unwrap();
+
+    aspen(&["restore", "--replace"]);
+    assert_eq!(queue(&client).await[0].key, earlier.key(), "the restore has brought the key back");
+    assert_eq!(in_time(untouched.lost()).await.code(), "out_of_queue");
+    for lock in [&earlier, &later, &untouched] {
+        assert_eq!(lock.put("fenced", "").await.unwrap_err().code(), "out_of_queue");
+    }
+    assert_eq!(client.get("fenced").await.unwrap(), None);
+
+    let token = later.token();
+    drop((earlier, later));
+    let lock = in_time(client.lock("lock", LONG_TTL_S)).await.unwrap();
+    assert!(lock.token() > token);
+    lock.put("fenced", "").await.unwrap();
+}
+
 fn recover(node: &mut Node) {
     node.terminate();
     let output =
@@ -307,8 +339,10 @@ fn recover(node: &mut Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registration_returns_after_a_deletion_and_an_outage_but_not_after_a_recovery() {
-    let mut cluster = Cluster::start(1, &[]).await;
-    let (client, node) = (cluster.client(), &mut cluster.nodes[0]);
+    // The only member of a cluster has nothing to recover.
+    let mut cluster = Cluster::start(2, &[]).await;
+    let [node, other] = &mut cluster.nodes[..] else { panic!("the cluster has two nodes") };
+    let client = node.client();
     let registered = async || client.get("registered").await.unwrap();
     client.put("registered", "by an earlier process").await.unwrap();
     let registration = client.register("registered", "here", SHORT_TTL_S).await.unwrap();
@@ -339,6 +373,7 @@ async fn registration_returns_after_a_deletion_and_an_outage_but_not_after_a_rec
 
     println!("phase: the cluster is recovered");
     let lock = client.lock("lock", LONG_TTL_S).await.unwrap();
+    other.kill();
     recover(node);
     assert_eq!(in_time(registration.ended()).await.code(), "other_cluster");
     assert_eq!(in_time(lock.lost()).await.code(), "other_cluster");
