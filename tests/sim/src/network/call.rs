@@ -238,9 +238,9 @@ impl Network {
 fn serve_client(handlers: Handlers, request: ClientRequest) -> BoxFuture<'static, ClientReply> {
     async move {
         match request {
-            ClientRequest::Write(request) => {
-                ClientReply::Written(handlers.service.kv.write(request.into()).await.map(|written| written.reply))
-            }
+            ClientRequest::Write(request) => ClientReply::Written(
+                handlers.service.kv.write(request.into()).await.map(|written| written.reply),
+            ),
             ClientRequest::Read(request) => ClientReply::Read(handlers.service.kv.read(request).await),
             ClientRequest::ReadStale(request) => {
                 let request = RangeRequest { serializable: true, ..request };
