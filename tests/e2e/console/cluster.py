@@ -50,9 +50,12 @@ def members_connections_and_activity_are_shown(person, node, other, _):
 
 
 def worst_trouble_comes_first(person, node, *_):
-    def labels():
-        script = "return import('/console/health.js').then(({judged}) => judged(arguments[0]).troubles.map((it) => it.label))"
+    def troubles():
+        script = "return import('/console/health.js').then(({judged}) => judged(arguments[0]).troubles)"
         return person.driver.execute_script(script, cluster)
+
+    def labels():
+        return [trouble["label"] for trouble in troubles()]
 
     person.open(node.url)
     cluster = node.call("/cluster")
@@ -66,7 +69,12 @@ def worst_trouble_comes_first(person, node, *_):
     cluster["nodes"][1] = {"node_id": 2, "reachable": False}
     assert labels() == ["quorum at risk", "critical"]
     cluster |= {"state": "no_leader", "detail": "it was rolled back; replace it"}
+    cluster["explanation"] = {"summary": "it was rolled back", "action": "replace it", "kept_out_by": "node_rolled_back"}
     assert labels() == ["no leader", "critical"], "a node that is kept out must not blame the others"
+    assert troubles()[0]["action"] == "replace it"
+    summary = "node 1 knows no leader in term 2; voters are 1, 2, 3"
+    cluster |= {"detail": summary, "explanation": {"summary": summary}, "nodes": []}
+    assert [(it["message"], it.get("action")) for it in troubles()] == [(summary, None)]
 
 
 def every_page_shows_a_lost_member(person, node, _, third):
