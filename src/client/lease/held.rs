@@ -27,6 +27,8 @@ pub struct Held {
     pub key: Bytes,
     /// The revision at which `key` was created. It determines this client's position in the lock's queue.
     pub created: Revision,
+    /// The `mod_revision` that `key` had when this client's turn came.
+    pub(super) modified: i64,
     /// The task that waits for the deletion of `key`. It outlives a cancelled call of `lost`.
     deletion: JoinSet<ClientError>,
 }
@@ -140,7 +142,7 @@ impl KvClient {
         let entered = self.txn(leased_put(&key, value, renewal.id)).await?;
         let existing = if earlier == *id { self.get(key.clone()).await? } else { None };
         let created = Revision::from(existing.map_or(entered.revision, |kv| kv.create_revision));
-        Ok(Held { renewal, key, created, deletion: JoinSet::new() })
+        Ok(Held { renewal, key, created, modified: entered.revision, deletion: JoinSet::new() })
     }
 
     async fn renew_until_turn(&self, name: &[u8], held: &mut Held) -> Result<(), ClientError> {
@@ -157,13 +159,13 @@ impl KvClient {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };
-        tokio::select! {
+        held.modified = tokio::select! {
             // Poll the lease renewal first. If it fails just as this client reaches the front of the queue,
             // the lease may have expired, so the client must not take the lock.
             biased;
             lost = held.renewal.keep_alive(Duration::ZERO) => return Err(lost),
-            turn = Box::pin(turn) => turn?,
-        }
+            turn = Box::pin(turn) => turn?.mod_revision,
+        };
         // Renew now if a renewal is due, as it may be after an outage. Otherwise the caller would begin its
         // work with a lease that is about to expire.
         if held.renewal.is_due() {
@@ -172,16 +174,16 @@ impl KvClient {
         Ok(())
     }
 
-    /// Waits until `own`, this client's key, is the oldest key in the queue for `name`.
-    async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<(), ClientError> {
+    /// Waits until `own`, this client's key, is the oldest key in the queue for `name`, and returns it.
+    async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<KeyValue, ClientError> {
         let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
         while let Some(before) = self.find_in_queue(name, newest_before).await? {
             self.await_end_of(&before.key, created_at(before.create_revision.into())).await?;
         }
-        // All older keys are gone and cannot come back. So this client holds the lock, provided that its own
-        // key still exists.
+        // All older keys are gone, and only a restore can bring one back. So this client holds the lock,
+        // provided that its own key still exists.
         match self.get(own.clone()).await? {
-            Some(kv) if kv.create_revision == i64::from(created) => Ok(()),
+            Some(kv) if kv.create_revision == i64::from(created) => Ok(kv),
             _ => Err(ClientError::OutOfQueue { key: own }),
         }
     }

@@ -94,11 +94,19 @@ impl KvClient {
         value: impl Into<Bytes>,
         ttl_s: u64,
     ) -> Result<Lock, ClientError> {
-        let Held { renewal, key, created, .. } = self.hold(name.as_ref().to_vec(), value, ttl_s).await?;
-        let is_same =
-            move |kv: &KeyValue| created_at(created)(kv) && kv.mod_revision < restored_from(created);
-        let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), is_same));
-        Ok(Lock { lease, key, token: created })
+        let value = value.into();
+        loop {
+            let Held { renewal, key, created, modified, .. } =
+                self.hold(name.as_ref().to_vec(), value.clone(), ttl_s).await?;
+            let is_same =
+                move |kv: &KeyValue| created_at(created)(kv) && kv.mod_revision < restored_from(created);
+            let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), is_same));
+            // A key that a restore has brought back may have a lower token than an earlier holder had.
+            // Dropping its lease deletes that key, and the client queues again.
+            if modified < restored_from(created) {
+                return Ok(Lock { lease, key, token: created });
+            }
+        }
     }
 }
 

@@ -329,6 +329,26 @@ async fn restore_brings_back_no_earlier_holder_of_a_lock() {
     lock.put("fenced", "").await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_whose_key_a_restore_has_rewritten_queues_again() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (client, file) = (cluster.client(), cluster.dir().join("backup"));
+    let holder = client.lock("lock", LONG_TTL_S).await.unwrap();
+    let waiting = client.clone();
+    let waiter = tokio::spawn(async move { waiting.lock("lock", LONG_TTL_S).await });
+    eventually("the waiter is in the queue", async || queue(&client).await.len() == 2).await;
+    for words in [&["backup"][..], &["restore", "--replace"]] {
+        let output = aspen_at(cluster.nodes[0].http()).args(words).arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let restored = client.put("after", "").await.unwrap().revision;
+
+    holder.release().await.unwrap();
+    let lock = in_time(waiter).await.unwrap().unwrap();
+    assert!(i64::from(lock.token()) > restored);
+    lock.put("fenced", "").await.unwrap();
+}
+
 fn recover(node: &mut Node) {
     node.terminate();
     let output =
