@@ -3,6 +3,7 @@
 //! Nodes do the same over iroh. Run it with `cargo run --example actors`.
 
 use anyhow::Context;
+use aspen_cluster::actor_name::ActorName;
 use aspen_cluster::node_server::{ByteStream, NodeServerHandle, Side};
 use aspen_model::NodeId;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
@@ -39,8 +40,8 @@ impl Actor for Greeter {
 /// Returns the greeter's answer.
 pub async fn run() -> anyhow::Result<String> {
     Actor::spawn(Some("greeter".to_owned()), Greeter, ()).await?;
-    let one = NodeServerHandle::start(NodeId(1), 0).await?;
-    let two = NodeServerHandle::start(NodeId(2), 0).await?;
+    let one = NodeServerHandle::start(NodeId(1), 0, &ActorName::released(NodeId(1))).await?;
+    let two = NodeServerHandle::start(NodeId(2), 0, &ActorName::released(NodeId(2))).await?;
 
     // Any `ClusterBidiStream` will do. The session lasts until one of its ends is dropped.
     let (near, far) = tokio::io::duplex(64 * 1024);

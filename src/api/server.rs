@@ -252,6 +252,7 @@ async fn serve_in(slot: ConnectionSlot, origin: Option<Origin>, stream: Accepted
     let caller = match &stream {
         Accepted::Tcp(tcp) | Accepted::PlainTcp(tcp) => configure(tcp).and_then(|()| SocketOwner::of(tcp)),
         Accepted::Unix(unix) => SocketOwner::of_unix(unix),
+        Accepted::InProcess(_) => Ok(SocketOwner::this_process()),
     };
     let caller = match caller {
         Ok(caller) => caller,
@@ -292,6 +293,10 @@ async fn serve_socket(stream: Accepted, mut known: Connection, server: &Server) 
         (Accepted::Unix(stream), _) => {
             let (read, write) = stream.into_split();
             ((Box::new(read), Box::new(write)), Channel::Unix)
+        }
+        (Accepted::InProcess(stream), _) => {
+            let (read, write) = tokio::io::split(stream);
+            ((Box::new(read), Box::new(write)), Channel::InProcess)
         }
     };
     serve_http(halves, Arc::new(known.over(channel)), server).await;

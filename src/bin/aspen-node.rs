@@ -8,29 +8,19 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::sync::Arc;
 
 use aspen_access::open_files;
 use aspen_client::{home, printable};
-use aspen_model::limits;
 use aspen_node::config::etcd::advice;
 use aspen_node::config::flags::{Command, DataDirFlags, Flags};
-use aspen_node::config::{Config, Loaded, Sources, configured_data_dir};
-use aspen_node::data_dir::DataDirError;
+use aspen_node::config::{Config, Loaded, Sources, configured_data_dir, validate_peer};
 use aspen_node::os::signals::{Signals, Stop};
 use aspen_node::os::{malloc, systemd};
 use aspen_node::{
-    Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
+    Banner, HostContext, NodeError, NodeRuntime, SettingsSource, check_start, identity, logging, offline,
 };
 use aspen_transport::network::endpoint::netwatch;
-use aspen_transport::ticket::node::NodeTicket;
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
-
-/// On a machine with at most this many cores, all async tasks run on one thread by default. With so few
-/// cores, waking tasks across threads costs more than parallelism gains. The second core is still used, by
-/// the threads that sync the Raft log and checkpoint the state.
-const ONE_THREAD_CORES_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
@@ -105,12 +95,8 @@ fn main() -> ExitCode {
             // Logging only the outermost error is enough, because each error's message includes its cause.
             tracing::error!("the node exits: {error}");
             let is_final = |error: &NodeError| match error {
-                // Forbid an automatic restart if the data directory is gone. A restart would create an empty
-                // directory, and might bootstrap an empty cluster.
-                NodeError::DataDir(DataDirError::Gone { .. }) => true,
-                NodeError::Medium(error) => error.is_refusal(),
                 NodeError::Tls(_) => has_tls_files,
-                _ => false,
+                error => error.needs_operator(),
             };
             let code = if error.downcast_ref().is_some_and(is_final) { REFUSED } else { FAILED };
             ExitCode::from(code)
@@ -121,8 +107,6 @@ fn main() -> ExitCode {
 }
 
 fn load(flags: &Flags) -> anyhow::Result<Loaded> {
-    let validate_peer =
-        |ticket: &str| ticket.parse::<NodeTicket>().map(drop).map_err(|error| error.to_string());
     Ok(Config::load(&Sources { flags, environment: std::env::vars_os().collect(), validate_peer })?)
 }
 
@@ -185,44 +169,30 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     for warning in settings.warning().into_iter().chain(config.warnings()) {
         tracing::warn!("{warning}");
     }
-    malloc::limit_heaps();
+    malloc::limit_heaps(config.memory_limit_bytes);
     open_files::raise_limit();
-    let metrics = metrics::install()?;
+    systemd::speak_for_process();
     netwatch::configure_node(&config.relay(), config.networks());
-    let runtime = runtime(config.threads)?;
+    let runtime = NodeRuntime::on_this_thread(config)?;
     // Look up the binary's path now, for a later restart, because a package upgrade may replace the file
     // while the node runs.
     let program = std::env::current_exe();
     let stop = Stop::default();
-    let node = async || {
-        let source = SettingsSource {
-            load: Arc::new(move || load(&flags)),
-            asked: Arc::default(),
-            unapplied: watch::Sender::new(None),
-        };
-        signals.follow(stop.clone(), source.asked.clone())?;
-        let context =
-            ProcessContext { metrics, logs, settings, source, failure: std::env::var(FAILURE_VARIABLE).ok() };
-        aspen_node::run(context, stop.clone(), announce).await?;
-        tracing::info!("the node has stopped");
-        anyhow::Ok(())
-    };
-    let result = runtime.block_on(node());
-    // Wait only a limited time for the remaining tasks. The important ones have already stopped, and one that
-    // hangs must not keep the process from exiting.
-    runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
-    let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
-        Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
-        Some(NodeError::Restart(reason)) => {
-            tracing::info!("{reason}, so it starts again");
-            None
-        }
-        Some(NodeError::Examine(failure)) if !stop.asked.is_cancelled() => Some(failure),
-        _ => return result,
+    let source = SettingsSource::new(move || load(&flags));
+    let entered = runtime.enter();
+    signals.follow(stop.clone(), source.asked.clone())?;
+    drop(entered);
+    let failure = std::env::var(FAILURE_VARIABLE).ok();
+    let stage = watch::Sender::default();
+    let result = runtime.run(HostContext { logs, announce, stage, stop, settings, source, failure });
+    let failure = match &result {
+        Err(NodeError::Restart(_)) => None,
+        Err(NodeError::Examine(failure)) => Some(failure),
+        _ => return Ok(result?),
     };
     let error = program.map_or_else(|error| error, |program| execute_again(&program, failure));
     tracing::warn!("cannot execute this program again: {error}");
-    result
+    Ok(result?)
 }
 
 /// Restarts the node by executing `program` in place of this process, so the process ID stays the same.
@@ -240,20 +210,6 @@ fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     let mut command = process::Command::new(program);
     command.arg0(arguments.next().unwrap_or_default()).args(arguments).env_remove(FAILURE_VARIABLE);
     command.envs(failure.map(|failure| (FAILURE_VARIABLE, failure))).exec()
-}
-
-fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
-    let has_few_cores =
-        std::thread::available_parallelism().is_ok_and(|count| count.get() <= ONE_THREAD_CORES_MAX_COUNT);
-    let mut builder = Builder::new_multi_thread();
-    match threads.or(has_few_cores.then_some(1)) {
-        Some(1) => builder = Builder::new_current_thread(),
-        Some(count) => {
-            builder.worker_threads(count.into());
-        }
-        None => {}
-    }
-    builder.enable_all().thread_name("aspen").build()
 }
 
 fn announce(banner: &Banner) {

@@ -14,6 +14,10 @@ use crate::printable::address_without_password;
 /// The port of a node whose `http_addr` is not set.
 const DEFAULT_PORT: u16 = 4600;
 
+/// The start of the authority of a node in this process. A number follows. The client treats such an address
+/// like that of a Unix socket, whose authority has only hexadecimal digits.
+const EMBEDDED_PREFIX: &str = "embedded-";
+
 /// Longest part of a host name between two dots (RFC 1035).
 const LABEL_MAX_BYTES: usize = 63;
 
@@ -101,6 +105,9 @@ impl From<SocketAddr> for Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_embedded() {
+            return write!(f, "embedded node {}", self.authority().trim_start_matches(EMBEDDED_PREFIX));
+        }
         if self.is_unix {
             return write!(f, "unix://{}", socket_path(self.authority()));
         }
@@ -114,6 +121,16 @@ pub(super) fn socket_path(authority: &str) -> String {
 }
 
 impl Address {
+    /// The address of a client's embedded node with this number.
+    pub(crate) fn of_embedded_node(number: usize) -> Self {
+        let authority = format!("{EMBEDDED_PREFIX}{number}").parse().expect("it is a host name");
+        Self { has_tls: false, authority, is_unix: true }
+    }
+
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.is_unix && self.authority().starts_with(EMBEDDED_PREFIX)
+    }
+
     fn of_socket(path: &str) -> Option<Self> {
         let path = std::path::absolute(path).ok()?;
         std::os::unix::net::SocketAddr::from_pathname(&path).ok()?;

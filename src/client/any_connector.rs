@@ -24,7 +24,7 @@ impl Connection for Box<dyn AnyStream + '_> {
     }
 }
 
-type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn AnyStream>, BoxError>> + Send>>;
+pub(crate) type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn AnyStream>, BoxError>> + Send>>;
 
 /// A [`Connector`] that also opens Unix sockets.
 #[derive(Clone, Debug)]

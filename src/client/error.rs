@@ -212,6 +212,9 @@ impl ClientError {
             Self::OtherCluster { .. } if self.is_after_recovery() => RECOVERED_ACTION,
             Self::OtherCluster { is_remembered: true, .. } => CHANGED_CLUSTER_ACTION,
             Self::OtherCluster { .. } => OTHER_CLUSTER_ACTION,
+            Self::Unreachable { tried, .. } if tried.iter().any(Address::is_embedded) => {
+                "await the node's `ready`, or start the node again if it has ended"
+            }
             Self::Unreachable { reason, .. } if denial(reason).is_some() => {
                 "add this user to the socket's group and log in again, or use sudo. The node's setting `unix_socket_group` gives the socket a group"
             }

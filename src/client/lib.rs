@@ -114,6 +114,7 @@ mod error;
 mod gateway;
 mod history;
 pub mod home;
+mod in_process;
 mod key_options;
 mod known_clusters;
 mod lease;
@@ -165,6 +166,7 @@ pub use watch::{Changes, Watch};
 
 use self::address::Targets;
 use self::cluster_pin::PinnedCluster;
+use self::in_process::{EmbeddedNode, MemberConnector};
 use self::key_options::Unsupported;
 use self::request::{Call, Deadline, Http, Repeat, RetryBudget};
 use self::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionPool, SessionSlot};
@@ -222,6 +224,7 @@ struct Inner {
 #[derive(Clone, Debug, Default)]
 pub struct KvClientBuilder {
     addresses: Vec<Address>,
+    embedded: Vec<EmbeddedNode>,
     cluster_id: Option<ClusterId>,
     known_clusters: Option<KnownClusters>,
     token: Option<HttpToken>,
@@ -352,6 +355,7 @@ impl KvClientBuilder {
     pub fn build(self) -> Result<KvClient, BuildError> {
         let cluster = PinnedCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
         let connector = self.connector.map_or_else(|| Connector::new(&self.tls, &self.addresses), Ok)?;
+        let connector = MemberConnector { sockets: AnyConnector(connector), embedded: self.embedded.into() };
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
         let default_budget = self.timeout.map_or(RetryBudget::FOR_PROGRAMS, |_| RetryBudget::UNLIMITED);
         let retry_budget = self.retry_budget.unwrap_or(default_budget);

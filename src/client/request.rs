@@ -26,14 +26,15 @@ use tokio::time::Instant;
 use self::abandoned::{AbandonedWaits, Needs};
 use self::connections::{Connections, Pool};
 use super::address::Targets;
-use super::{Address, AnyConnector, Effect};
+use super::in_process::MemberConnector;
+use super::{Address, Effect};
 use crate::cluster_header::ClusterHeader;
 use crate::cluster_pin::PinnedCluster;
 use crate::error::ClusterMismatch;
 use crate::gateway::Subject;
 use crate::login::Login;
 use crate::retry::Attempt;
-use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
+use crate::tls::{CONNECT_TIMEOUT_MS, refuses_certificate};
 use crate::token::HttpToken;
 use crate::unreached::{CONNECT_TIMED_OUT, REQUEST_TIMED_OUT};
 
@@ -262,10 +263,10 @@ impl Http {
         login: Option<Login>,
         cluster: PinnedCluster,
         retry_budget: RetryBudget,
-        connector: Connector,
+        connector: MemberConnector,
     ) -> Self {
         Self {
-            connections: Connections::new(AnyConnector(connector)),
+            connections: Connections::new(connector),
             token,
             login,
             targets,

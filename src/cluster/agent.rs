@@ -73,11 +73,14 @@ pub trait Host: Send + Sync + 'static {
     /// Sets the log filter, or restores the configured one. Returns the new filter and the previous one.
     ///
     /// # Errors
-    /// If the filter is invalid. The string says why.
+    /// If the filter is invalid, or the node does not own it. The string says why.
     fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String>;
 
     /// The last warnings and errors, as a JSON array.
-    fn recent_problems(&self) -> Value;
+    ///
+    /// # Errors
+    /// If the node does not keep them. The string says why.
+    fn recent_problems(&self) -> Result<Value, String>;
 
     /// The current settings, as a configuration file without secrets.
     fn settings(&self) -> String;

@@ -30,10 +30,14 @@ pub(crate) async fn of(agent: &Agent, timeout: Duration) -> Value {
         "cluster": agent.cluster.status(),
         "settings": host.settings(),
         "files": null,
-        "recent_problems": host.recent_problems(),
+        "recent_problems": null,
         "metrics": host.metrics(),
         "iroh_metrics": agent.dialer.endpoint.metrics_text().unwrap_or_default(),
     });
+    match host.recent_problems() {
+        Ok(problems) => bundle["recent_problems"] = problems,
+        Err(reason) => bundle["recent_problems_missing_because"] = reason.into(),
+    }
     match host.files(timeout).await {
         Ok(files) => bundle["files"] = files,
         Err(reason) => bundle["files_missing_because"] = reason.into(),

@@ -27,6 +27,7 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, Spawn
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
+use super::actor_name::ActorName;
 use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, LeaderAnswer, LeaderCall};
@@ -105,17 +106,17 @@ impl ControlRef {
     /// because the handler itself calls the actor.
     ///
     /// # Errors
-    /// If the process has a control actor for this node already.
-    pub async fn spawn(node_id: NodeId) -> Result<(Self, HandlerSlot), SpawnErr> {
+    /// If the process has an actor of this name already.
+    pub async fn spawn(node_id: NodeId, name: &ActorName) -> Result<(Self, HandlerSlot), SpawnErr> {
         let (slot, handler) = oneshot::channel();
-        let (actor, _) = Actor::spawn(Some(name_of(node_id)), ControlActor { node_id }, handler).await?;
+        let (actor, _) = Actor::spawn(Some(name.to_string()), ControlActor { node_id }, handler).await?;
         Ok((Self { node_id, actor }, HandlerSlot(slot)))
     }
 
     /// Returns a handle to the control actor of the member `node_id`, or `None` if this node has no session
     /// with that member.
     pub fn of(server: &NodeServerHandle, node_id: NodeId) -> Option<Self> {
-        Some(Self { node_id, actor: server.actor(node_id, &name_of(node_id))? })
+        Some(Self { node_id, actor: server.control_actor(node_id)? })
     }
 
     /// The ID of the node on which the actor runs.
@@ -234,11 +235,6 @@ impl ControlRef {
             Err(_) => Err(CallError::NotSent),
         }
     }
-}
-
-/// The name by which other members find a node's control actor. It must stay stable.
-fn name_of(node_id: NodeId) -> String {
-    format!("control-{node_id}")
 }
 
 pub(crate) fn millis_since(began: Instant) -> u64 {

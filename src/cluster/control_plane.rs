@@ -11,11 +11,13 @@ use std::time::Duration;
 use aspen_model::clock::now_ms;
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, ClusterVersion, NodeId, limits};
 use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
+use aspen_store::runtime::threads;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use ractor::SpawnErr;
 use tokio::sync::oneshot;
 
+use super::actor_name::ActorName;
 use super::control_actor::{ControlRef, HandlerSlot};
 use super::hashes::Hashes;
 use super::legacy;
@@ -47,10 +49,13 @@ impl ActorCluster {
     /// If an actor cannot be started.
     pub fn start(dialer: Dialer) -> BoxFuture<'static, Result<(Self, HandlerSlot), SpawnErr>> {
         Box::pin(async move {
+            let node_id = dialer.node_id();
+            let boot = dialer.endpoint.boot();
+            let name = ActorName::claim(node_id, boot);
             // Start the control actor before the node server. Every session then tells its peer about the
             // actor before the session becomes ready.
-            let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
-            let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
+            let (own, slot) = ControlRef::spawn(node_id, &name).await?;
+            let server = start_on_own_thread(node_id, boot, name).await?;
             Ok((Self { own, server, hashes: Arc::default(), dialer, members: Arc::default() }, slot))
         })
     }
@@ -121,25 +126,35 @@ impl ActorCluster {
 }
 
 /// Starts the node server on a dedicated thread, which also runs its sessions. The thread exits when the
-/// server stops.
+/// server or the caller's runtime stops.
 ///
 /// On each node, a call passes through about eight tasks of the server and its sessions. If those tasks
 /// shared a runtime that client requests saturate, each would wait to be scheduled, and status reports would
 /// time out.
-async fn start_on_own_thread(node_id: NodeId, boot: u64) -> Result<NodeServerHandle, SpawnErr> {
+async fn start_on_own_thread(
+    node_id: NodeId,
+    boot: u64,
+    name: ActorName,
+) -> Result<NodeServerHandle, SpawnErr> {
     let (started, result) = oneshot::channel();
+    // This task only holds a sender, which tells the thread when the caller's runtime has ended. Otherwise
+    // the server would outlive a node that fails before its supervisor has adopted the server.
+    let (mut node_runs, node_ended) = oneshot::channel::<()>();
+    tokio::spawn(async move { node_runs.closed().await });
     let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(async move {
-            let server = NodeServerHandle::start(node_id, boot).await;
+            let server = NodeServerHandle::start(node_id, boot, &name).await;
             let cell = server.as_ref().ok().map(NodeServerHandle::cell);
             if let (Ok(()), Some(cell)) = (started.send(server), cell) {
-                cell.wait(None).await.ok();
+                tokio::select! {
+                    _ = cell.wait(None) => {}
+                    _ = node_ended => {}
+                }
             }
         }),
         Err(error) => drop(started.send(Err(SpawnErr::StartupFailed(error.into())))),
     };
-    let thread = std::thread::Builder::new().name("node-server".to_owned()).spawn(run);
-    thread.map_err(|error| SpawnErr::StartupFailed(error.into()))?;
+    threads::spawn("node-server", run).map_err(|error| SpawnErr::StartupFailed(error.into()))?;
     result.await.map_err(|error| SpawnErr::StartupFailed(error.into()))?
 }
 

@@ -9,6 +9,7 @@
 //! This crate depends on `transport` and the crates below it. It reaches the rest of the node's process
 //! through an [`agent::Host`] that is passed in.
 
+pub mod actor_name;
 pub mod agent;
 pub mod agents;
 mod bundle;

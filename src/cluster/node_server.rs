@@ -22,6 +22,7 @@ use ractor_cluster::node::NodeConnectionMode;
 use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream, NodeServer, NodeServerMessage};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::actor_name::ActorName;
 use super::messages::ANSWER_MAX_BYTES;
 pub use super::sessions::Session;
 use super::sessions::{Sessions, Subscription};
@@ -85,16 +86,16 @@ pub struct NodeServerHandle {
 
 impl NodeServerHandle {
     /// Starts the `ractor_cluster::NodeServer` for node `node_id`. `boot` distinguishes this process from the
-    /// node's earlier processes.
+    /// node's earlier processes. `control` is the name of the node's control actor.
     ///
     /// # Errors
     /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.
-    pub async fn start(node_id: NodeId, boot: u64) -> Result<Self, SpawnErr> {
+    pub async fn start(node_id: NodeId, boot: u64, control: &ActorName) -> Result<Self, SpawnErr> {
         // Use this unique name as both the server's name and its host name. Both must be unique, because
         // `ractor_cluster` mistakes a peer for the server itself if either one matches.
         let name = format!("node-{node_id}-{boot:016x}");
         let mode = Some(NodeConnectionMode::Isolated);
-        let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
+        let server = NodeServer::new(0, COOKIE.to_owned(), control.state_in(&name), name, None, mode)
             .with_listen_addr(IpAddr::V4(Ipv4Addr::LOCALHOST))
             .with_max_inbound_frame_size(FRAME_MAX_BYTES);
         let (server, _) = Actor::spawn(None, server, ()).await.map_err(|error| {
@@ -102,7 +103,8 @@ impl NodeServerHandle {
             SpawnErr::StartupFailed(format!("{advice}: {error}").into())
         })?;
         let sessions = Sessions::default();
-        let subscription = Box::new(Subscription(sessions.clone()));
+        let serves_old_releases = *control == ActorName::released(node_id);
+        let subscription = Box::new(Subscription { sessions: sessions.clone(), serves_old_releases });
         let subscribed =
             server.cast(NodeServerMessage::SubscribeToEvents { id: "aspen".to_owned(), subscription });
         subscribed.map_err(|_| SpawnErr::StartupFailed(AttachError::ServerStopped.into()))?;
@@ -153,11 +155,24 @@ impl NodeServerHandle {
     /// Returns a reference to the actor called `name` on `peer`, or `None` if there is no such actor or no
     /// session with `peer`. `M` must be that actor's message type.
     pub fn actor<M: Message>(&self, peer: NodeId, name: &str) -> Option<ActorRef<M>> {
-        // Search the session's children, which are local proxies for the peer's actors. A lookup through
-        // ractor's process groups would mix up the proxies of different peers.
-        let proxies = self.sessions.with(peer)?.get_children();
-        proxies.into_iter().find(|proxy| proxy.get_name().as_deref() == Some(name)).map(ActorRef::from)
+        proxy(&self.sessions.with(peer)?.0, name)
     }
+
+    /// Like [`Self::actor`], for the control actor that `peer` has named when its session opened.
+    pub(crate) fn control_actor<M: Message>(&self, peer: NodeId) -> Option<ActorRef<M>> {
+        let (session, name) = self.sessions.with(peer)?;
+        proxy(&session, &name.to_string())
+    }
+}
+
+/// Searches the children of a session, which are local proxies for the peer's actors. A lookup through
+/// ractor's process groups would mix up the proxies of different peers.
+fn proxy<M: Message>(session: &ActorCell, name: &str) -> Option<ActorRef<M>> {
+    session
+        .get_children()
+        .into_iter()
+        .find(|proxy| proxy.get_name().as_deref() == Some(name))
+        .map(ActorRef::from)
 }
 
 /// A stream with a unique label, by which its session is identified later.

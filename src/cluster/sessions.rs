@@ -13,6 +13,8 @@ use ractor_cluster::NodeEventSubscription;
 use ractor_cluster::node::NodeServerSessionInformation;
 use tokio::sync::watch;
 
+use super::actor_name::ActorName;
+
 /// A session's current state: opening, ready or ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -35,6 +37,8 @@ struct Table {
 
 struct Entry {
     peer: NodeId,
+    /// The name of the peer's control actor.
+    control: ActorName,
     stage: watch::Sender<Stage>,
     /// The actor that runs the session. It is `None` until the node server reports that it has opened the
     /// session.
@@ -56,7 +60,9 @@ impl Sessions {
         table.labels += 1;
         let label = format!("node {peer}, session {}", table.labels);
         let (stage, stage_seen) = watch::channel(Stage::Opening);
-        table.by_label.insert(label.clone(), Entry { peer, stage, actor: None });
+        table
+            .by_label
+            .insert(label.clone(), Entry { peer, control: ActorName::released(peer), stage, actor: None });
         Session { sessions: self.clone(), label, stage: stage_seen }
     }
 
@@ -75,12 +81,14 @@ impl Sessions {
         }
     }
 
-    /// Returns the actor that runs the ready session with `peer`, if there is such a session.
-    pub(crate) fn with(&self, peer: NodeId) -> Option<ActorCell> {
+    /// Returns the actor that runs the ready session with `peer`, if there is such a session, and the name of
+    /// the peer's control actor.
+    pub(crate) fn with(&self, peer: NodeId) -> Option<(ActorCell, ActorName)> {
         let table = self.lock();
         let is_ready = |entry: &&Entry| entry.peer == peer && *entry.stage.borrow() == Stage::Ready;
-        let actors = table.by_label.values().filter(is_ready).filter_map(|entry| entry.actor.clone());
-        actors.max_by_key(ActorCell::get_id)
+        let ready = table.by_label.values().filter(is_ready);
+        let actors = ready.filter_map(|entry| Some((entry.actor.clone()?, entry.control.clone())));
+        actors.max_by_key(|(session, _)| session.get_id())
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -126,13 +134,17 @@ impl Drop for Session {
 
 /// Receives the node server's session events, and updates the `Sessions` table. The node server drops this
 /// value when it stops, which marks all sessions as ended.
-pub(crate) struct Subscription(pub Sessions);
+pub(crate) struct Subscription {
+    pub sessions: Sessions,
+    /// Whether releases before 0.1.8 find this node's control actor by the name that they expect.
+    pub serves_old_releases: bool,
+}
 
 impl Subscription {
     /// Applies `update` to the table entry of `session`. If the session has no entry, it did not come from a
     /// registered stream, and is killed.
     fn update(&self, session: &NodeServerSessionInformation, update: impl FnOnce(&mut Entry)) {
-        match self.0.lock().by_label.get_mut(&session.peer_addr) {
+        match self.sessions.lock().by_label.get_mut(&session.peer_addr) {
             Some(entry) => update(entry),
             None => {
                 // Use `kill`, because `stop` would let the session finish the message that it is handling.
@@ -149,7 +161,20 @@ impl NodeEventSubscription for Subscription {
     }
 
     fn node_session_authenticated(&self, session: NodeServerSessionInformation) {
-        self.update(&session, |_| {});
+        let stated = session.peer_name.as_ref().and_then(|server| ActorName::stated_in(&server.name));
+        self.update(&session, |entry| match stated {
+            Some(name) => entry.control = name,
+            None if self.serves_old_releases => {}
+            // The session has not announced any actor yet, because it first awaits a reply of the node
+            // server.
+            None => {
+                session.actor.kill();
+                tracing::warn!(
+                    "node {} runs a release before 0.1.8, which cannot tell this node from another node with the same ID in this process. Upgrade it, or run only one node in this process",
+                    entry.peer
+                );
+            }
+        });
     }
 
     fn node_session_ready(&self, session: NodeServerSessionInformation) {
@@ -159,7 +184,7 @@ impl NodeEventSubscription for Subscription {
     }
 
     fn node_session_disconnected(&self, session: NodeServerSessionInformation) {
-        if let Some(entry) = self.0.lock().by_label.remove(&session.peer_addr) {
+        if let Some(entry) = self.sessions.lock().by_label.remove(&session.peer_addr) {
             entry.stage.send_replace(Stage::Ended);
         }
     }
@@ -167,7 +192,7 @@ impl NodeEventSubscription for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        for (_, entry) in self.0.lock().by_label.drain() {
+        for (_, entry) in self.sessions.lock().by_label.drain() {
             entry.stage.send_replace(Stage::Ended);
         }
     }

@@ -24,6 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::actor_name::ActorName;
 use super::control_actor::{CALLS_MAX_COUNT, ControlHandler, ControlRef};
 use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
@@ -104,7 +105,12 @@ struct Node {
 
 impl Node {
     async fn start(id: u64, boot: u64) -> Self {
-        Self { id: NodeId(id), server: NodeServerHandle::start(NodeId(id), boot).await.unwrap() }
+        Self {
+            id: NodeId(id),
+            server: NodeServerHandle::start(NodeId(id), boot, &ActorName::released(NodeId(id)))
+                .await
+                .unwrap(),
+        }
     }
 
     /// Both ends of a new session, which this node opens.
@@ -123,7 +129,7 @@ fn duplex() -> (DuplexStream, DuplexStream) {
 }
 
 async fn control_actor(id: u64) -> (ControlRef, Arc<Stub>) {
-    let (own, slot) = ControlRef::spawn(NodeId(id)).await.unwrap();
+    let (own, slot) = ControlRef::spawn(NodeId(id), &ActorName::released(NodeId(id))).await.unwrap();
     let stub = Arc::new(Stub { begun: Semaphore::new(0) });
     slot.fill(stub.clone());
     (own, stub)
@@ -233,6 +239,55 @@ async fn a_new_session_replaces_the_one_with_the_same_process_or_its_predecessor
     callee.server.cell().stop(None);
     for session in &mut older {
         in_time(session.ended()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_call_reaches_the_actor_that_the_peer_has_named_and_never_another_with_its_id() {
+    let id = NodeId(70);
+    let (released, _) = control_actor(70).await;
+    let name = ActorName::unique(id, 1);
+    let (own, slot) = ControlRef::spawn(id, &name).await.unwrap();
+    slot.fill(Arc::new(Stub { begun: Semaphore::new(0) }));
+    let callee = Node { id, server: NodeServerHandle::start(id, 1, &name).await.unwrap() };
+    let caller = Node::start(71, 1).await;
+    let _sessions = caller.connect(&callee).await;
+    assert!(caller.server.actor::<()>(id, &released.cell().get_name().unwrap()).is_some());
+    assert_eq!(ControlRef::of(&caller.server, id).unwrap().cell().get_id().pid(), own.cell().get_id().pid());
+
+    own.cell().stop(None);
+    in_time(async {
+        while let Some(remote) = ControlRef::of(&caller.server, id) {
+            assert_eq!(remote.cell().get_id().pid(), own.cell().get_id().pid());
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_a_node_with_the_released_name_has_sessions_with_older_releases() {
+    let id = NodeId(80);
+    for (name, is_served) in [(ActorName::released(id), true), (ActorName::unique(id, 1), false)] {
+        let server = NodeServerHandle::start(id, 1, &name).await.unwrap();
+        for side in [Side::Opener, Side::Acceptor] {
+            // This is the node server of 0.1.7, whose name states no actor.
+            let old = || "node-81-0000000000000001".to_owned();
+            let old = ractor_cluster::NodeServer::new(0, "aspen".to_owned(), old(), old(), None, None)
+                .with_listen_addr(Ipv4Addr::LOCALHOST.into());
+            let (old, _) = ractor::Actor::spawn(None, old, ()).await.unwrap();
+            let (near, far) = duplex();
+            let stream = Box::new(ByteStream(far));
+            old.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server: side == Side::Opener })
+                .unwrap();
+            let attached = server.attach(NodeId(81), ByteStream(near), side).await;
+            assert_eq!(
+                attached.err(),
+                (!is_served).then_some(AttachError::Ended(NodeId(81))),
+                "{name} {side:?}"
+            );
+            old.stop(None);
+        }
     }
 }
 

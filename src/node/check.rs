@@ -57,7 +57,7 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     // If no key is stored, check with a newly generated key, because a real start would generate one too.
     let key = identity
         .map_or_else(|| PublicKey(*SecretKey::generate().public().as_bytes()), |own| own.public_key());
-    refuse_missing_metadata(&Medium::new(config.storage), dir)?;
+    refuse_missing_metadata(&Medium::new(config), dir)?;
     match Metadata::read_only(dir) {
         Ok(stored) => check_member(config, dir, key, stored.filter(|_| config.storage == Storage::Redb)),
         Err(error @ MetadataError::NewerFormat { .. }) => Err(error.into()),
@@ -89,7 +89,7 @@ fn check_member(
         None if ticket.is_none() && stored.is_none() => listed_id(config, key)?,
         given => given,
     };
-    Medium::new(config.storage).check(&Config { node_id, ..config.clone() }, dir, ticket.is_some())?;
+    Medium::new(config).check(&Config { node_id, ..config.clone() }, dir, ticket.is_some())?;
     match stored {
         Some(stored) if stored.is_named() => {
             ticket_of(config, &stored, ticket)?;

@@ -32,6 +32,7 @@ mod client;
 mod client_sockets;
 mod cluster_secret;
 mod credentials;
+mod embedded;
 mod error;
 pub mod etcd;
 mod etcd_flags;
@@ -65,12 +66,13 @@ pub use aspen_transport::secret_file;
 pub use client::ClientSetting;
 pub use client_sockets::{ExtraAddr, SocketMode};
 pub(crate) use credentials::UNIT_SETTINGS_DIR;
+pub use embedded::ProgramSettings;
 pub use error::{ConfigError, Origin};
 use etcd::variables::EtcdVariables;
 pub use flags::Flags;
 use layers::Layer;
 pub use offline::configured_data_dir;
-pub use peer::PeerSetting;
+pub use peer::{PeerSetting, validate_peer};
 use secret_file::{Secret, SecretFileError};
 pub use users::{RoleSetting, UserSetting};
 
@@ -205,6 +207,8 @@ pub struct Config {
     pub network_profile: NetworkProfile,
     /// The number of threads that run async tasks. The default depends on the number of cores.
     pub threads: Option<u16>,
+    /// The most memory that the node plans to use, if that is less than the process may use.
+    pub memory_limit_bytes: Option<u64>,
     /// Raft's timings and snapshot thresholds.
     pub raft: RaftConfig,
     /// Settings for the page cache, checkpoints, the disk reserve and corruption checks.
@@ -223,6 +227,13 @@ pub struct Config {
     /// flag sets it, never the configuration file or the environment.
     #[serde(skip)]
     pub join: Option<Secret>,
+    /// Whether the node does not listen on `http_addr`. That is so if a program embeds it, and has not set
+    /// that setting.
+    #[serde(skip)]
+    pub lacks_client_port: bool,
+    /// Whether `iroh_addr` is the default of an embedded node that is alone: a free port of loopback.
+    #[serde(skip)]
+    pub has_lone_peer_addr: bool,
 }
 
 /// How a node with an empty data directory gets into a cluster.
@@ -406,25 +417,25 @@ impl Config {
             None => figment,
         };
         let figment = layers::etcd_flags(sources.flags).fold(figment, Figment::merge);
-        let figment = figment.merge(layers::flags(sources.flags));
-        let profile =
-            figment.extract_inner("network_profile").map_err(|error| bad_value(&figment, &error))?;
-        let figment = figment.join(layers::profile(profile));
-
-        let mut config: Config = figment.extract().map_err(|error| bad_value(&figment, &error))?;
+        let mut loaded = Loaded::extract(figment.merge(layers::flags(sources.flags)))?;
+        let config = &mut loaded.config;
         config.credentials_dir = environment.credentials_dir;
         let path = sources.flags.config.as_ref().or(environment.config_file.as_ref());
         config.credential_store = credentials::store(sources.flags, path);
         config.join = sources.flags.settings.join.as_deref().and_then(Secret::new);
-        let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
-        if let Some(reason) = sources.flags.etcd.contradiction(&config) {
+        if let Some(reason) = sources.flags.etcd.contradiction(config) {
             return Err(ConfigError::EtcdFlags(reason));
         }
-        let etcd_variables = EtcdVariables::of(&sources.environment);
-        let mut loaded = Loaded { config, values, unknown_variables: environment.unknown, etcd_variables };
+        loaded.unknown_variables = environment.unknown;
+        loaded.etcd_variables = EtcdVariables::of(&sources.environment);
         home::expand(&mut loaded, &sources.environment)?;
         validate::check(&loaded, sources.validate_peer)?;
         Ok(loaded)
+    }
+
+    /// The address on which the client port should listen, if the node has one.
+    pub(crate) fn client_port(&self) -> Option<SocketAddr> {
+        (!self.lacks_client_port).then_some(self.http_addr)
     }
 
     /// Returns each configured path, with the name of the setting that it belongs to.
@@ -528,6 +539,17 @@ impl Config {
 }
 
 impl Loaded {
+    /// Adds the defaults of the network profile to the merged layers, and reads the settings from them. Only
+    /// their types are checked.
+    fn extract(figment: Figment) -> Result<Self, ConfigError> {
+        let profile =
+            figment.extract_inner("network_profile").map_err(|error| bad_value(&figment, &error))?;
+        let figment = figment.join(layers::profile(profile));
+        let config = figment.extract().map_err(|error| bad_value(&figment, &error))?;
+        let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
+        Ok(Self { config, values, unknown_variables: Vec::new(), etcd_variables: EtcdVariables::of(&[]) })
+    }
+
     /// Returns one warning that lists the ignored environment variables: unknown `ASPEN_*` ones, and etcd's.
     /// Returns `None` if there are none. Such variables do not make the settings invalid.
     pub fn warning(&self) -> Option<String> {

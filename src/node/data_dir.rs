@@ -5,11 +5,12 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use aspen_store::files::disk::{self, Disk, EMERGENCY_RESERVE_FILE, RealDisk};
+use aspen_store::files::disk::{self, Disk, EMERGENCY_RESERVE_FILE, LockedFile, RealDisk};
+use aspen_store::runtime::threads;
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -55,11 +56,12 @@ const NEUTRAL_NAMES: &[&str] = &[
     "lost+found",
 ];
 
-/// A data directory that this process has locked. The lock lasts until the process exits, even if this value
-/// is dropped.
+/// A data directory that this node has locked. The lock lasts until this value is dropped and all threads of
+/// the node have ended.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    _lock: Arc<LockedFile>,
 }
 
 /// Why a data directory cannot be used.
@@ -83,9 +85,9 @@ pub enum DataDirError {
     },
     /// Another process has locked the directory.
     #[error(
-        "data_dir {} is in use by {}. Stop that process, or give this node its own directory",
+        "data_dir {} is in use by {}, or give this node its own directory",
         path.display(),
-        process(*pid)
+        holder(*pid)
     )]
     InUse {
         path: PathBuf,
@@ -153,8 +155,13 @@ pub enum DataDirError {
     },
 }
 
-fn process(pid: Option<u32>) -> String {
-    pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
+/// Says who holds the lock of a directory, and how to end that.
+fn holder(pid: Option<u32>) -> String {
+    match pid {
+        Some(pid) if pid == std::process::id() => format!("a node in this process ({pid}). Stop that node"),
+        Some(pid) => format!("process {pid}. Stop that process"),
+        None => "another process. Stop that process".to_owned(),
+    }
 }
 
 impl DataDirError {
@@ -177,10 +184,10 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create(path, |dir| RealDisk.sync_dir(dir))?;
         refuse_foreign(path)?;
-        // Leak the lock file's descriptor, so that the lock lasts until the process exits. Other threads may
-        // keep the log and the state database open until then.
-        let _ = lock(&find(path)?, path)?.into_raw_fd();
-        Ok(Self { path: path.to_owned() })
+        let lock = Arc::new(LockedFile(lock(&find(path)?, path)?));
+        // Other threads may keep the log and the state database open after this value is dropped.
+        threads::keep_until_ended(lock.clone());
+        Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
     /// Runs the checks of [`DataDir::open`] without changing anything. Unlike `open`, it accepts a directory
@@ -455,7 +462,7 @@ mod tests {
     #[test]
     fn a_second_process_is_refused_with_the_first_ones_id_until_the_first_one_has_ended() {
         let dir = tempfile::tempdir().unwrap();
-        drop(DataDir::open(dir.path()).unwrap());
+        let _locked = DataDir::open(dir.path()).unwrap();
         let error = DataDir::open(dir.path()).unwrap_err();
         assert!(matches!(error, DataDirError::InUse { pid: Some(pid), .. } if pid == std::process::id()));
         assert!(error.to_string().contains(&std::process::id().to_string()), "{error}");

@@ -26,7 +26,7 @@ pub(crate) fn endpoint_settings(
     config: &Config,
     identity: &Identity,
     reach: Reach,
-    http_addr: SocketAddr,
+    http_addr: Option<SocketAddr>,
     access: AccessList,
 ) -> EndpointSettings {
     EndpointSettings {
@@ -39,7 +39,7 @@ pub(crate) fn endpoint_settings(
             NetworkProfile::Wan => LinkTimeouts::wan(),
         },
         access,
-        http_addr: Some(http_addr),
+        http_addr,
         serves_relay: config.serve_relay.is_some(),
     }
 }

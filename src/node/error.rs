@@ -1,5 +1,6 @@
 //! Why a node did not start, or exited.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -142,6 +143,15 @@ pub enum NodeError {
     /// The node cannot bind `iroh_addr`, its UDP address for connections between nodes.
     #[error(transparent)]
     Bind(#[from] BindError),
+    /// An embedded node would open its peer port on loopback, although it knows a node on another machine.
+    #[error(
+        "{} belongs to a cluster with other machines, which cannot reach the default peer port on loopback. Set iroh_addr to the address that this member had before, such as 0.0.0.0:4601",
+        dir.display()
+    )]
+    PeerAddrUnset {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// `initial_cluster` is set, but the data directory already has a node ID, and belongs to no cluster. An
     /// earlier start without `initial_cluster` stored that ID.
     #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]
@@ -263,12 +273,12 @@ pub enum NodeError {
     /// The node found corruption while it ran.
     #[error("{0}")]
     Corrupt(String),
-    /// The process must restart by executing its binary again. The text gives the reason.
+    /// The host must start the node again. The text gives the reason.
     #[error("{0}, so it must start again")]
     Restart(&'static str),
-    /// The node failed in a way that corrupt data could explain. The process must restart by executing its
-    /// binary again, and then check the data directory for corruption. The text describes the failure, and
-    /// reaches the restarted process as [`crate::ProcessContext::failure`].
+    /// The node failed in a way that corrupt data could explain. The host must start the node again, which
+    /// then checks the data directory for corruption. The text describes the failure, and reaches the next
+    /// start as [`crate::HostContext::failure`].
     #[error("{0}")]
     Examine(String),
     /// A supervised task failed while the node ran.
@@ -287,6 +297,49 @@ impl From<AdmissionError> for NodeError {
 }
 
 impl NodeError {
+    /// Whether the node must not be restarted automatically. For example, if the data directory is gone, a
+    /// restart would create an empty one, and might bootstrap an empty cluster.
+    pub fn needs_operator(&self) -> bool {
+        match self {
+            Self::DataDir(DataDirError::Gone { .. }) => true,
+            Self::Medium(error) => error.is_refusal(),
+            _ => false,
+        }
+    }
+
+    /// Whether someone else has the node's data directory, or one of its addresses.
+    pub fn is_in_use(&self) -> bool {
+        match self {
+            Self::DataDir(DataDirError::InUse { .. }) | Self::Log(OpenLogError::InUse { .. }) => true,
+            Self::Bind(BindError::Socket { kind, .. }) => *kind == ErrorKind::AddrInUse,
+            Self::Http { source, .. }
+            | Self::ExtraHttp { source, .. }
+            | Self::Metrics { source, .. }
+            | Self::Relay { source, .. } => source.kind() == ErrorKind::AddrInUse,
+            _ => false,
+        }
+    }
+
+    /// Whether a setting, or a file that it names, has turned out to be unusable only at the start.
+    pub fn is_in_settings(&self) -> bool {
+        matches!(
+            self,
+            Self::Config(_)
+                | Self::DataDir(DataDirError::NotADirectory { .. } | DataDirError::Foreign { .. })
+                | Self::Declare(_)
+                | Self::JoinTicket(_)
+                | Self::JoinTicketFile(_)
+                | Self::JoinTicketText { .. }
+                | Self::KeyNotListed { .. }
+                | Self::PeerAddrUnset { .. }
+                | Self::SecretKeyFile(_)
+                | Self::Ticket(_)
+                | Self::Tls(_)
+                | Self::Token { .. }
+                | Self::TokenFile(_)
+        )
+    }
+
     pub(super) fn entry(dir: &Path, failure: Failure) -> Self {
         match failure {
             Failure::UnusedId => Self::UnusedId { dir: dir.to_owned() },
@@ -308,6 +361,7 @@ impl NodeError {
             Self::Log(OpenLogError::Disk(found)) => found.is_corruption(),
             // A migration error can also mean corrupt metadata, because the migration reads the metadata
             // first. But if `raft.redb` exists, the data is from release 0.1.0, which is never healed.
+            Self::Migration(MigrationError::Stopped) => false,
             Self::Migration(_) => !dir.join("raft.redb").exists(),
             Self::MetadataMissing { .. }
             | Self::LogMissing { .. }

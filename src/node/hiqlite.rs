@@ -32,9 +32,9 @@ use tokio_util::sync::CancellationToken;
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
 use super::supervisor::{Supervision, Task, TaskResult};
-use super::{Banner, ProcessContext, stop_timeout};
+use super::{Banner, HostContext, stop_timeout};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
-use crate::os::signals::Stop;
+use crate::metrics::Metrics;
 use crate::os::systemd;
 use crate::os::systemd::Systemd;
 use crate::readiness::Readiness;
@@ -85,14 +85,13 @@ const ECHO_ID: u64 = u64::MAX;
 /// A real ticket holds the ID and addresses needed to add a node as a member.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
-/// Runs a node on Hiqlite until `stop` is asked for or a task fails permanently.
+/// Runs a node on Hiqlite until a stop is asked for or a task fails permanently.
 pub(super) async fn run(
-    context: ProcessContext,
-    stop: Stop,
+    context: HostContext,
+    metrics: Metrics,
     readiness: Readiness,
-    announce: impl FnOnce(&Banner),
 ) -> Result<(), NodeError> {
-    let ProcessContext { metrics, logs, settings, source, .. } = context;
+    let HostContext { stop, announce, logs, settings, source, .. } = context;
     let config = settings.config;
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
@@ -106,6 +105,7 @@ pub(super) async fn run(
     let management = management.map_err(NodeError::Hiqlite)?;
 
     let (listeners, http_addr) = listen_for_clients(&config).await?;
+    let http_addr = http_addr.expect("only an embedded node lacks a client port, and it runs on Raft");
     let metrics_listener = listen_for_metrics(&config)?;
 
     let tasks_stop = CancellationToken::new();

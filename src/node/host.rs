@@ -93,8 +93,8 @@ impl Host for ProcessHost {
         Ok((filter, before))
     }
 
-    fn recent_problems(&self) -> Value {
-        json!(self.logs.problems().all())
+    fn recent_problems(&self) -> Result<Value, String> {
+        self.logs.problems().map(|problems| json!(problems.all())).map_err(|error| error.to_string())
     }
 
     fn settings(&self) -> String {

@@ -30,6 +30,8 @@ mod ports;
 mod readiness;
 mod reload;
 mod restart;
+mod runtime;
+mod stage;
 mod startup;
 pub mod supervisor;
 mod tasks;
@@ -40,7 +42,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_api::{Api, ApiState, ClientPort};
+use aspen_api::{Api, ApiState, ClientListener, ClientPort};
 use aspen_cluster::comparison::Comparison;
 use aspen_cluster::turns;
 use aspen_model::{RestartTurn, limits};
@@ -54,7 +56,8 @@ use aspen_store::metadata::Metadata;
 pub use aspen_transport::network::identity;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use tokio::sync::watch;
+use tokio::io::DuplexStream;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::check::check_start;
@@ -70,6 +73,8 @@ use self::readiness::Readiness;
 use self::reload::Reload;
 pub use self::reload::SettingsSource;
 use self::restart::Restart;
+pub use self::runtime::NodeRuntime;
+pub use self::stage::{Ports, Stage};
 pub use self::startup::banner::Banner;
 use self::startup::resources::{Listeners, Resources};
 use self::startup::services::StartedServices;
@@ -79,46 +84,38 @@ use self::tasks::list::Member;
 use crate::config::{Loaded, Storage};
 use crate::metrics::Metrics;
 
-/// The process-wide resources that are passed to a node when it starts: metrics, logging and settings.
-pub struct ProcessContext {
-    /// The metrics of the process.
-    pub metrics: Metrics,
+/// What the host of a node passes to each start. The host is `aspen-node`, or a program that embeds the node.
+pub struct HostContext {
     /// Controls the process's log filter, and keeps its recent warnings and errors.
     pub logs: LogControl,
+    /// Called with the startup banner once the node's ports are open, if it has a client port.
+    pub announce: fn(&Banner),
+    /// Where the node publishes its stage.
+    pub stage: watch::Sender<Stage>,
+    /// By this the host asks the node to stop.
+    pub stop: Stop,
     /// The settings of the node.
     pub settings: Loaded,
     /// Reads the settings again when a reload is requested.
     pub source: SettingsSource,
     /// The error that ended the previous run, if that was a [`NodeError::Examine`]: a failure that corrupt
-    /// data may have caused. After such an error the process re-executes its binary, and this start examines
-    /// the data directory.
+    /// data may have caused. This start then examines the data directory.
     pub failure: Option<String>,
 }
 
-/// Runs a node until `stop` is requested or a task fails permanently. `announce` is called with the startup
-/// banner once the node's ports are open.
-///
-/// # Errors
-///
-/// [`NodeError`], if the node cannot start, fails, or must be restarted. Its message tells the operator what
-/// to do.
-pub fn run(
-    context: ProcessContext,
-    stop: Stop,
-    announce: fn(&Banner),
-) -> LocalBoxFuture<'static, Result<(), NodeError>> {
+/// Runs a node until a stop is requested or a task fails permanently.
+fn run(context: HostContext, metrics: Metrics) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     aspen_raft::ticks::align();
     // Report the initial settings as applied, as if a reload had succeeded. This creates the gauge
     // `aspen_reload_is_refused` and the reload result file, so that both exist before the first reload.
     context.source.finish();
-    let readiness = Readiness::start(stop.asked.clone(), context.source.unapplied.subscribe());
+    let readiness = Readiness::start(context.stop.asked.clone(), context.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
     if context.settings.config.control_backend == crate::config::ControlBackend::Hiqlite {
-        return Box::pin(hiqlite::run(context, stop, readiness, announce));
+        return Box::pin(hiqlite::run(context, metrics, readiness));
     }
-    // The future is boxed, so that it is compiled once with this crate and not with each binary.
     let config = context.settings.config.clone();
-    Box::pin(run_on_raft(context, stop, readiness, announce).map(move |ended| match ended {
+    Box::pin(run_on_raft(context, metrics, readiness).map(move |ended| match ended {
         Err(NodeError::Stopped) => Ok(()),
         Err(error) if config.heals() && error.may_be_corruption(&config.data_dir) => {
             Err(NodeError::Examine(error.to_string()))
@@ -127,28 +124,34 @@ pub fn run(
     }))
 }
 
-async fn run_on_raft(
-    context: ProcessContext,
-    stop: Stop,
-    readiness: Readiness,
-    announce: fn(&Banner),
-) -> Result<(), NodeError> {
+async fn run_on_raft(context: HostContext, metrics: Metrics, readiness: Readiness) -> Result<(), NodeError> {
+    let stop = context.stop.clone();
+    let stage = context.stage.clone();
+    let announce = context.announce;
     // Give the background tasks a cancellation token separate from `stop`. They must keep running after a
     // stop request, while the node transfers leadership.
     let tasks_stop = CancellationToken::new();
     let tls_settings = Banner::tls_settings(&context.settings);
-    let node =
-        match (context.failure.is_some(), Box::pin(Node::start(context, &stop, tasks_stop.clone())).await) {
-            (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
-                return Err(error);
-            }
-            // The process has already restarted once to examine its data directory, and the start still
-            // failed. Return `TaskFailed`, so that it does not restart and examine the directory again.
-            (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
-            (_, Ok(node)) => node,
-        };
+    let node = match (
+        context.failure.is_some(),
+        Box::pin(Node::start(context, metrics, tasks_stop.clone())).await,
+    ) {
+        (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
+            return Err(error);
+        }
+        // The node has already restarted once to examine its data directory, and the start still
+        // failed. Return `TaskFailed`, so that it does not restart and examine the directory again.
+        (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
+        (_, Ok(node)) => node,
+    };
     readiness.started(&node.api);
-    announce(&node.banner(tls_settings));
+    node.banner(tls_settings).iter().for_each(announce);
+    stage.send_replace(Stage::Up(Box::new(Ports {
+        peer: node.resources.endpoint.own_peer(),
+        in_process: node.in_process.clone(),
+        readiness,
+        runtime: tokio::runtime::Handle::current(),
+    })));
     os::systemd::ready(&node.running.cluster.status());
     tokio::select! {
         () = node.await_stop(&stop) => {
@@ -164,6 +167,7 @@ async fn run_on_raft(
         () = tasks_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
+    stage.send_replace(Stage::Stopping);
     node.stop(&tasks_stop).await
 }
 
@@ -172,6 +176,8 @@ struct Node {
     resources: Resources,
     running: StartedServices,
     api: Arc<ApiState>,
+    /// Takes the connections of the program that embeds the node.
+    in_process: mpsc::Sender<DuplexStream>,
     turn: watch::Sender<Option<RestartTurn>>,
     /// Checks that the data directory still exists. It is `None` for an in-memory node, which loses no data
     /// if the directory is removed.
@@ -189,21 +195,18 @@ struct Node {
 
 impl Node {
     async fn start(
-        context: ProcessContext,
-        asked_to_stop: &Stop,
+        context: HostContext,
+        metrics: Metrics,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
         let interrupted = Box::pin(async {
             let reloaded =
-                asked_to_stop.asked.run_until_cancelled(context.source.asked_with_valid_settings()).await;
+                context.stop.asked.run_until_cancelled(context.source.asked_with_valid_settings()).await;
             reloaded.map_or(NodeError::Stopped, |()| NodeError::Restart(reload::RELOADED))
         });
-        let config = context.settings.config.clone();
-        let failure = context.failure.clone();
-        let (resources, listeners) =
-            Box::pin(Resources::prepare(config, failure, &asked_to_stop.asked, interrupted)).await?;
+        let (resources, listeners) = Box::pin(Resources::prepare(&context, interrupted)).await?;
         let endpoint = resources.endpoint.clone();
-        let node = Self::start_on(resources, listeners, context, asked_to_stop.now.clone(), stop).await;
+        let node = Self::start_on(resources, listeners, context, metrics, stop).await;
         if node.is_err() {
             endpoint.close().await;
         }
@@ -213,9 +216,9 @@ impl Node {
     /// Starts Raft, the services, the peer port, the background tasks and the client port, in this order.
     async fn start_on(
         resources: Resources,
-        listeners: Listeners,
-        ProcessContext { metrics, logs, settings, source, .. }: ProcessContext,
-        asked_to_stop: CancellationToken,
+        mut listeners: Listeners,
+        HostContext { logs, settings, source, stop: asked_to_stop, .. }: HostContext,
+        metrics: Metrics,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
         let Resources { config, data_dir, metadata, .. } = &resources;
@@ -233,7 +236,7 @@ impl Node {
             access: resources.access.clone(),
             auto_tls: config.auto_tls,
             listing: Arc::default(),
-            asked_to_stop,
+            asked_to_stop: asked_to_stop.now,
             turn: turn.subscribe(),
         };
         let running = startup::services::start(&resources, &started, &supervision, host).await?;
@@ -244,6 +247,8 @@ impl Node {
         let http_stop = stop.child_token();
         let drained = CancellationToken::new();
         let tasks = Tasks { supervision: &supervision, stop: &stop, http_stop: &http_stop };
+        let (in_process, opened) = mpsc::channel(1);
+        listeners.client.push(ClientListener::InProcess(opened));
         let (port, tunnels) = ClientPort::new(listeners.client, resources.tls.clone());
         let restart = Restart::default();
         let sessions =
@@ -295,6 +300,7 @@ impl Node {
             resources,
             running,
             api,
+            in_process,
             turn,
             presence,
             supervision,
@@ -318,12 +324,12 @@ impl Node {
         stop.now.cancel();
     }
 
-    fn banner(&self, tls_settings: Option<PathBuf>) -> Banner {
+    fn banner(&self, tls_settings: Option<PathBuf>) -> Option<Banner> {
         let Resources { config, data_dir, endpoint, http_addr, ticket, founders, .. } = &self.resources;
-        Banner {
+        Some(Banner {
             peer: endpoint.own_peer(),
             name: Some(self.running.services.replica.declarations.own().name),
-            http_addr: *http_addr,
+            http_addr: (*http_addr)?,
             token_file: config.http_token_path(),
             login: Banner::login_flags(config),
             tls_flags: Banner::tls_flags(config),
@@ -334,7 +340,7 @@ impl Node {
             in_memory: config.storage == Storage::Memory,
             makes_no_cluster: founders.is_some() || ticket.is_some(),
             hiqlite: None,
-        }
+        })
     }
 
     async fn stop(self, tasks_stop: &CancellationToken) -> Result<(), NodeError> {

@@ -64,6 +64,9 @@ pub enum TelemetryError {
         /// Why the filter cannot be parsed.
         source: ParseError,
     },
+    /// The node does not own the process's logging.
+    #[error("the program that embeds this node owns logging, so look at that program's log and its filter")]
+    OwnedByProgram,
     /// The logging thread cannot be started.
     #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
@@ -79,7 +82,8 @@ pub enum TelemetryError {
 /// warnings and errors.
 #[derive(Clone, Debug)]
 pub struct LogControl {
-    handle: reload::Handle<EnvFilter, Registry>,
+    /// It is `None` if a program embeds the node.
+    handle: Option<reload::Handle<EnvFilter, Registry>>,
     filters: Arc<Mutex<Filters>>,
     journal: Option<Journal>,
     problems: RecentProblems,
@@ -94,13 +98,18 @@ struct Filters {
 impl LogControl {
     /// Creates a `LogControl`. `configured` is the log filter from the settings, which is active at first.
     fn new(
-        handle: reload::Handle<EnvFilter, Registry>,
+        handle: Option<reload::Handle<EnvFilter, Registry>>,
         configured: &str,
         journal: Option<Journal>,
         problems: RecentProblems,
     ) -> Self {
         let filters = Filters { configured: configured.to_owned(), in_force: configured.to_owned() };
         Self { handle, filters: Arc::new(Mutex::new(filters)), journal, problems }
+    }
+
+    /// Creates the `LogControl` of an embedded node, which cannot change the filter and keeps no problems.
+    pub fn owned_by_program() -> Self {
+        Self::new(None, "(set by the program that embeds this node)", None, RecentProblems::default())
     }
 
     /// Returns the active log filter.
@@ -116,7 +125,7 @@ impl LogControl {
     pub fn set_filter(&self, filter: Option<&str>) -> Result<(String, String), TelemetryError> {
         let mut filters = self.filters();
         let filter = filter.unwrap_or(&filters.configured).to_owned();
-        self.handle.reload(filter_of(&filter)?)?;
+        self.handle.as_ref().ok_or(TelemetryError::OwnedByProgram)?.reload(filter_of(&filter)?)?;
         let before = std::mem::replace(&mut filters.in_force, filter.clone());
         Ok((filter, before))
     }
@@ -142,8 +151,11 @@ impl LogControl {
     }
 
     /// The newest warnings and errors.
-    pub fn problems(&self) -> &RecentProblems {
-        &self.problems
+    ///
+    /// # Errors
+    /// [`TelemetryError::OwnedByProgram`] for an embedded node.
+    pub fn problems(&self) -> Result<&RecentProblems, TelemetryError> {
+        self.handle.as_ref().map(|_| &self.problems).ok_or(TelemetryError::OwnedByProgram)
     }
 
     fn filters(&self) -> MutexGuard<'_, Filters> {
@@ -209,7 +221,7 @@ pub fn init(
     let problems = RecentProblems::default();
     let (output, journal) = output(format, journal_stream)?;
     subscriber(layer, output, problems.clone()).try_init()?;
-    Ok(LogControl::new(handle, filter, journal, problems))
+    Ok(LogControl::new(Some(handle), filter, journal, problems))
 }
 
 type Filter = reload::Layer<EnvFilter, Registry>;
@@ -338,7 +350,7 @@ mod tests {
     fn the_filter_can_be_changed_while_it_runs() {
         let (filter, handle) = reload::Layer::new(parse_filter("error").unwrap());
         let _guard = tracing_subscriber::registry().with(filter).set_default();
-        let control = LogControl::new(handle, "error", None, RecentProblems::default());
+        let control = LogControl::new(Some(handle), "error", None, RecentProblems::default());
         assert!(!tracing::enabled!(tracing::Level::INFO));
         assert_eq!(control.set_filter(Some("info")).unwrap(), ("info".to_owned(), "error".to_owned()));
         assert!(tracing::enabled!(tracing::Level::INFO));

@@ -88,10 +88,12 @@ pub(super) enum Medium {
 
 impl Medium {
     /// Creates the medium that the `storage` setting selects.
-    pub(super) fn new(storage: Storage) -> Self {
-        match storage {
+    pub(super) fn new(config: &Config) -> Self {
+        match config.storage {
             Storage::Redb => Self::DataDir,
-            Storage::Memory => Self::Memory(Arc::new(MemoryDisk::new(memory::capacity_bytes(0)))),
+            Storage::Memory => {
+                Self::Memory(Arc::new(MemoryDisk::new(memory::capacity_bytes(config.memory_limit_bytes, 0))))
+            }
         }
     }
 
@@ -182,17 +184,21 @@ pub(super) async fn watch(
     raft: RaftHandle,
     node_id: NodeId,
     dir: PathBuf,
+    memory_limit_bytes: Option<u64>,
     stop: CancellationToken,
 ) -> Result<(), anyhow::Error> {
-    let both = async { tokio::try_join!(follow_limit(disk), record_membership(raft, node_id, dir)) };
+    let both = async {
+        tokio::try_join!(follow_limit(disk, memory_limit_bytes), record_membership(raft, node_id, dir))
+    };
     stop.run_until_cancelled(both).await.transpose().map(drop)
 }
 
-async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
+async fn follow_limit(disk: Arc<MemoryDisk>, memory_limit_bytes: Option<u64>) -> Result<(), anyhow::Error> {
     loop {
         tokio::time::sleep(Duration::from_millis(LIMIT_CHECK_INTERVAL_MS)).await;
         let held_bytes = disk.held_bytes();
-        disk.set_capacity(tokio::task::spawn_blocking(move || memory::capacity_bytes(held_bytes)).await?);
+        let capacity = move || memory::capacity_bytes(memory_limit_bytes, held_bytes);
+        disk.set_capacity(tokio::task::spawn_blocking(capacity).await?);
     }
 }
 

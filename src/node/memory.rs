@@ -35,8 +35,9 @@ const REQUEST_COPIES_COUNT: u64 = 10;
 /// Chooses the sizes of the node's caches and pools, and logs them. It warns in advance if the memory limit
 /// is so low that the kernel may kill the node, because a killed node cannot log the reason.
 pub(crate) fn sizes(config: &Config) -> MemorySizes {
-    let limit = ByteSize(limit_bytes());
-    let files_bytes = matches!(config.storage, Storage::Memory).then(|| capacity_bytes(0));
+    let limit = ByteSize(limit_bytes(config.memory_limit_bytes));
+    let files_bytes =
+        matches!(config.storage, Storage::Memory).then(|| capacity_bytes(config.memory_limit_bytes, 0));
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
     let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
     let cache_beyond_default = |limit_bytes: u64| {
@@ -71,9 +72,9 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
 
 /// Returns how many bytes the files of an in-memory node may take in total, given that they already take
 /// `held_bytes`. This function blocks briefly.
-pub(crate) fn capacity_bytes(held_bytes: u64) -> u64 {
+pub(crate) fn capacity_bytes(memory_limit_bytes: Option<u64>, held_bytes: u64) -> u64 {
     let available = available_bytes().unwrap_or(u64::MAX);
-    let of_limit = limit_bytes().saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
+    let of_limit = limit_bytes(memory_limit_bytes).saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
     of_limit.min(held_bytes.saturating_add(available / FILES_DIVISOR)).max(CAPACITY_MIN_BYTES)
 }
 
@@ -83,6 +84,7 @@ mod tests {
 
     #[test]
     fn the_files_get_at_most_half_of_the_limit() {
-        assert!((1..=limit_bytes() / 2).contains(&capacity_bytes(u64::MAX)));
+        assert!((1..=limit_bytes(None) / 2).contains(&capacity_bytes(None, u64::MAX)));
+        assert_eq!(capacity_bytes(Some(192 << 20), u64::MAX), 32 << 20);
     }
 }

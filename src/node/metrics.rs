@@ -46,11 +46,6 @@ const GRPC_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.
 /// stable.
 const TRANSPORT: &str = "aspen_transport_";
 
-/// Why the metrics registry cannot be set up.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot set up the metrics registry: {0}")]
-pub struct MetricsError(#[from] BuildError);
-
 /// The registry of metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
@@ -61,20 +56,16 @@ pub struct Metrics {
     started_at_s: f64,
 }
 
-/// Installs the registry that all metric macros write to. It can be called only once in a process.
-///
-/// # Errors
-/// [`MetricsError`], if a histogram's buckets are invalid.
-///
-/// # Panics
-/// If the process has a registry already.
-pub fn install() -> Result<Metrics, MetricsError> {
-    let registries = Registries::new()?;
-    // The meters of the load register their series when they are created, so they need a recorder already.
-    let metrics = ::metrics::with_local_recorder(&registries, || Metrics::new(&registries));
-    ::metrics::set_global_recorder(registries).expect("the registry is installed only once");
-    describe();
-    Ok(metrics)
+/// Creates the metrics of one node, and the recorder to which the metric macros on its threads must write.
+pub(crate) fn create() -> (Metrics, impl ::metrics::Recorder + Send + Sync) {
+    let registries = Registries::new().expect("no list of buckets is empty");
+    let metrics = ::metrics::with_local_recorder(&registries, || {
+        describe();
+        // The meters of the load register their series when they are created, so they need a recorder
+        // already.
+        Metrics::new(&registries)
+    });
+    (metrics, registries)
 }
 
 fn builder() -> Result<PrometheusBuilder, BuildError> {

@@ -79,6 +79,13 @@ impl Readiness {
         }
     }
 
+    /// Waits until the node is ready.
+    pub async fn wait(self) {
+        while self.check().await.is_err() {
+            sleep(Duration::from_millis(PAUSE_MS)).await;
+        }
+    }
+
     async fn check(&self) -> Result<(), String> {
         if self.asked_to_stop.is_cancelled() {
             return Err("it is about to stop".to_owned());

@@ -63,6 +63,11 @@ const RELOADING: &str = "it is reloading its settings";
 const REFUSED: &str = "its last reload was refused, and its log says why";
 
 impl SettingsSource {
+    /// Creates a source whose settings `load` reads.
+    pub fn new(load: impl Fn() -> Result<Loaded, anyhow::Error> + Send + Sync + 'static) -> Self {
+        Self { load: Arc::new(load), asked: Arc::default(), unapplied: watch::Sender::new(None) }
+    }
+
     async fn begin(&self) {
         self.asked.notified().await;
         self.unapplied.send_replace(Some(RELOADING));

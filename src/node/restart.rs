@@ -1,4 +1,4 @@
-//! Lets a task request that the node stop gracefully, and that its binary be executed again.
+//! Lets a task request that the node stop gracefully, and that its host start it again.
 
 use std::sync::Arc;
 

@@ -1,43 +1,31 @@
 //! A whole node in the test's process.
 
-use std::ffi::OsString;
-use std::path::Path;
-
 use aspen_store::types::TypeConfig;
-use clap::Parser;
 use openraft::type_config::TypeConfigExt;
 
 use super::*;
-use crate::config::flags::Flags;
-use crate::config::{Config, Sources};
+use crate::config::ProgramSettings;
 use crate::startup::raft::StartedRaft;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn settings(dir: &Path) -> Loaded {
-    let words = ["aspen-node", "--http-addr", "127.0.0.1:0", "--iroh-addr", "127.0.0.1:0", "--data-dir"];
-    let flags = Flags::parse_from(words.map(OsString::from).into_iter().chain([dir.into()]));
-    Config::load(&Sources { flags: &flags, environment: Vec::new(), validate_peer: |_| Ok(()) }).unwrap()
-}
-
 /// Starts a node, lets `fail` cause a panic in it, and returns the error with which the node ends.
-fn error_after(metrics: &Metrics, logs: &LogControl, fail: impl AsyncFnOnce(&StartedRaft)) -> NodeError {
+fn error_after(fail: impl AsyncFnOnce(&StartedRaft)) -> NodeError {
     let dir = tempfile::tempdir().unwrap();
-    let data_dir = dir.path().join("data");
-    let context = ProcessContext {
-        metrics: metrics.clone(),
-        logs: logs.clone(),
-        settings: settings(&data_dir),
-        source: SettingsSource {
-            load: Arc::new(move || Ok(settings(&data_dir))),
-            asked: Arc::default(),
-            unapplied: watch::Sender::new(None),
-        },
+    let values = vec![("data_dir".to_owned(), dir.path().display().to_string())];
+    let settings = ProgramSettings { file: None, values }.load().unwrap();
+    let context = HostContext {
+        logs: LogControl::owned_by_program(),
+        announce: |_| (),
+        stage: watch::Sender::default(),
+        stop: Stop::default(),
+        settings,
+        source: SettingsSource::new(|| anyhow::bail!("nothing asks for a reload")),
         failure: None,
     };
     let life = Box::pin(async {
         let tasks_stop = CancellationToken::new();
-        let node = Box::pin(Node::start(context, &Stop::default(), tasks_stop.clone())).await.unwrap();
+        let node = Box::pin(Node::start(context, metrics::create().0, tasks_stop.clone())).await.unwrap();
         let started = node.started.clone();
         assert!(!tasks_stop.is_cancelled(), "{:?}", node.supervision.failure());
         fail(&started).await;
@@ -51,28 +39,25 @@ fn error_after(metrics: &Metrics, logs: &LogControl, fail: impl AsyncFnOnce(&Sta
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, life).await }).expect("the node stops by itself")
 }
 
-/// The cases share one test, because a process has only one registry of metrics.
 #[test]
 fn a_failed_check_in_any_task_stops_the_node_with_its_reason() {
-    let metrics = metrics::install().unwrap();
-    let logs = logging::init(logging::LogFormat::Text, "error", None).unwrap();
     let assert_failed = |error: NodeError, check: &str| {
         assert!(matches!(error, NodeError::TaskFailed(_)), "{error:?}");
         assert_eq!(error.to_string(), format!("raft failed: Raft stopped: a task panicked: {check}"));
     };
 
-    let error = error_after(&metrics, &logs, async |started| {
+    let error = error_after(async |started| {
         started.raft.with_raft_state::<_, ()>(|_| panic!("in Raft's core")).await.unwrap_err();
     });
     assert_failed(error, "in Raft's core");
 
-    let error = error_after(&metrics, &logs, async |started| {
+    let error = error_after(async |started| {
         let replication = async { panic!("in a task of Raft's core") };
         started.raft.with_raft_state(|_| drop(TypeConfig::spawn(replication))).await.ok();
     });
     assert_failed(error, "in a task of Raft's core");
 
-    let error = error_after(&metrics, &logs, async |started| {
+    let error = error_after(async |started| {
         started.consensus.alarm.spawn(async { panic!("in a background task") });
     });
     assert_failed(error, "in a background task");

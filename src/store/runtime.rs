@@ -2,6 +2,7 @@
 //! simulation builds. It also has functions that run blocking work, and the alarm for panics.
 
 mod panic_alarm;
+pub mod threads;
 #[cfg(not(madsim))]
 mod watched;
 

@@ -12,6 +12,7 @@ mod bad_input;
 mod command_line;
 mod compatibility;
 mod documentation;
+mod embedded;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
 mod membership;

@@ -138,7 +138,8 @@ pub(crate) struct Caller {
 pub(crate) enum Who {
     /// An anonymous sender who is admitted, because authentication is off and the connection needs no token.
     Anyone,
-    /// A sender who presents the node's own token, which grants all permissions.
+    /// A sender who presents the node's own token, or the program that embeds the node. It has all
+    /// permissions.
     Operator,
     User(User),
     Client(Arc<Client>),
@@ -199,11 +200,12 @@ impl Shared {
         let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
         let mut through = match channel {
             Channel::Tunnel { key, .. } => access.client_with_key(key),
-            Channel::Plain | Channel::Unix | Channel::Tls(_) => None,
+            Channel::Plain | Channel::Unix | Channel::InProcess | Channel::Tls(_) => None,
         };
         let not_admitted = Who::Nobody(AuthError::NotAdmitted);
         let who = match (&credentials.token, channel, &users) {
             (_, Channel::Tunnel { .. }, _) if through.is_none() => not_admitted,
+            (_, Channel::InProcess, _) => Who::Operator,
             (Some(token), ..) if access.is_node_token(&token.bytes) => Who::Operator,
             (Some(token), ..) if looks_like_client_token(&token.bytes) => {
                 access.client_with_token(&token.bytes).map_or(not_admitted, Who::Client)

@@ -72,7 +72,7 @@ impl Shared {
             // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit the
             // certificate's holder anyway, so that the holder can read the node's status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
-            Channel::Unix | Channel::Tunnel { .. } => false,
+            Channel::Unix | Channel::InProcess | Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
     }

@@ -49,7 +49,7 @@ impl Etcd {
                     connection.node_has_tls
                 };
                 let scheme = if has_tls { "https" } else { "http" };
-                let addr = if is_out_of_reach(member) {
+                let addr = if is_out_of_reach(member) || member.http_addr.is_none() {
                     local
                 } else {
                     client_addr(member, own, local.map(|local| local.ip()))
@@ -64,7 +64,8 @@ impl Etcd {
             Channel::Tunnel { .. } => false,
             _ => {
                 advertised(member).is_some()
-                    || !(is_out_of_reach(member) || shares_loopback(member, &status.members))
+                    || member.http_addr.is_some()
+                        && !(is_out_of_reach(member) || shares_loopback(member, &status.members))
             }
         };
         // If the check above leaves no voter with a client URL, list a URL for one voter anyway, although it

@@ -98,6 +98,8 @@ pub(crate) enum Channel {
     /// A Unix socket. The permissions of the socket's file decide who may connect, so the client needs no
     /// token to read and write keys.
     Unix,
+    /// A stream in memory from the program that embeds the node. It has the permissions of the node's token.
+    InProcess,
     /// TCP with TLS. The client's certificate is present if the node requires client certificates.
     Tls(Option<ClientCertificate>),
     /// A tunnel from the command `aspen connect`. `key` is that command's public key, and `listen` is the

@@ -76,6 +76,11 @@ impl SocketOwner {
         Ok(Self { user: Arc::new(stream.peer_cred()?.uid().into()), ends: None })
     }
 
+    /// The user who runs this process.
+    pub(crate) fn this_process() -> Self {
+        Self { user: Arc::new(rustix::process::geteuid().as_raw().into()), ends: None }
+    }
+
     /// The address of this machine that the client has connected to.
     pub(crate) fn local_addr(&self) -> Option<std::net::SocketAddr> {
         self.ends.map(|ends| ends.own.into())

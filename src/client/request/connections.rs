@@ -13,7 +13,7 @@ use http_body_util::Full;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
-use crate::AnyConnector;
+use crate::in_process::MemberConnector;
 use crate::session_pool::SESSION_SLOTS_MAX_COUNT;
 
 /// Time after which the client closes an idle connection. It is shorter than the node's idle timeout, so that
@@ -23,16 +23,16 @@ const IDLE_TIMEOUT_MS: u64 = 5_000;
 const _: () = assert!(IDLE_TIMEOUT_MS < limits::HTTP_HEADER_TIMEOUT_MS);
 
 /// An HTTP client with its own connection pool. Clones share the connections.
-pub(super) type Pool = legacy::Client<AnyConnector, Full<Bytes>>;
+pub(super) type Pool = legacy::Client<MemberConnector, Full<Bytes>>;
 
 #[derive(Debug)]
 pub(super) struct Connections {
-    connector: AnyConnector,
+    connector: MemberConnector,
     current: Mutex<Option<Pool>>,
 }
 
 impl Connections {
-    pub(super) fn new(connector: AnyConnector) -> Self {
+    pub(super) fn new(connector: MemberConnector) -> Self {
         Self { connector, current: Mutex::default() }
     }
 

@@ -82,7 +82,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 fn check_extra(config: &Config) -> Result<(), String> {
-    let mut taken: Vec<_> = config.metrics_addr.into_iter().chain([config.http_addr]).collect();
+    let mut taken: Vec<_> = config.metrics_addr.into_iter().chain(config.client_port()).collect();
     for &ExtraAddr { addr, is_plain } in &config.extra_http_addrs {
         if !is_loopback(addr) && is_plain && config.has_tls() {
             return Err(format!(

@@ -28,6 +28,8 @@ pub enum Origin {
     Flag(String),
     /// The systemd credential with this name.
     Credential(&'static str),
+    /// The program that embeds the node.
+    Program,
 }
 
 impl fmt::Display for Origin {
@@ -40,6 +42,7 @@ impl fmt::Display for Origin {
             Self::File(path) => write!(f, "file {}", path.display()),
             Self::Flag(flag) => write!(f, "flag {flag}"),
             Self::Credential(name) => write!(f, "systemd credential {name}"),
+            Self::Program => f.write_str("the program that embeds the node"),
         }
     }
 }

@@ -11,6 +11,7 @@ use aspen_raft::consensus::start::{REPLICATION_LAG_MAX_ENTRIES, SNAPSHOT_EVERY_E
 use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 use aspen_service::maintenance::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
 use aspen_store::CHECKPOINT_INTERVAL_MS;
+use aspen_store::memory::MEMORY_MIN_BYTES;
 
 use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};
 use crate::logging;
@@ -353,6 +354,14 @@ pub const KEYS: &[Key] = &[
             If it is not set, the node uses one thread with up to two cores, or else one for each core.")
         .flag("--threads N", "Number of threads that serve clients and peers [default: 1 with up to two \
             cores, or else one for each core]"),
+    // The maximum catches values given in the wrong unit.
+    Key::new("memory_limit_bytes", Kind::Number(MEMORY_MIN_BYTES..=TIB), Default::Unset { example: "536870912" })
+        .allows("{min} to {max} bytes")
+        .description("The memory within which the node sizes its caches, its queues and its data in memory. A \
+            lower limit of the machine, the cgroup or the process wins. If it is not set, `aspen-node` uses \
+            that limit, and an embedded node uses 512 MiB.")
+        .flag("--memory-limit-bytes N", "Memory within which the node sizes its caches and queues [default: \
+            the limit of the machine, the cgroup or the process]"),
     // The minimum exists because more frequent heartbeats would keep even an idle cluster busy.
     Key::new("raft.heartbeat_interval_ms", Kind::Number(10..=ELECTION_MAX_TIMEOUT_MS), Default::Profile)
         .allows("{min} or more milliseconds")

@@ -28,6 +28,7 @@ const PROFILE_WAN: &str = "profile wan";
 const ENVIRONMENT: &str = "environment";
 const FILE: &str = "file";
 const FLAGS: &str = "flags";
+const PROGRAM: &str = "program";
 
 /// The settings that come from one source, such as the environment or the configuration file.
 pub(super) struct Layer {
@@ -41,8 +42,13 @@ impl Layer {
         Self { name, path: None, values: Dict::new() }
     }
 
+    /// Returns an empty layer, whose values count as defaults.
+    pub fn of_defaults() -> Self {
+        Self::new(DEFAULTS)
+    }
+
     /// Sets a value in this layer. `name` is a top-level key, or has the form `table.key`.
-    fn set(&mut self, name: &str, value: impl Into<Value>) {
+    pub fn set(&mut self, name: &str, value: impl Into<Value>) {
         let nested = figment::util::nest(name, value.into());
         let (key, value) =
             nested.into_dict().and_then(|dict| dict.into_iter().next()).expect("nest makes a dict");
@@ -63,6 +69,7 @@ impl Layer {
             (ENVIRONMENT, _) => Origin::Environment(key.variable()),
             (FILE, Some(figment::Source::File(path))) => Origin::File(path.clone()),
             (FLAGS, _) => Origin::Flag(key.flag_names().join(" or ")),
+            (PROGRAM, _) => Origin::Program,
             (flag, _) if flag.starts_with("--") => Origin::Flag(flag.to_owned()),
             _ => Origin::Default,
         }
@@ -84,7 +91,7 @@ impl Provider for Layer {
 
 /// Returns the layer with the built-in defaults, except for those that depend on `network_profile`.
 pub(super) fn defaults() -> Layer {
-    let mut layer = Layer::new(DEFAULTS);
+    let mut layer = Layer::of_defaults();
     for key in KEYS {
         match key.default {
             Default::Unset { .. } | Default::Profile => {}
@@ -176,16 +183,28 @@ fn typed(key: &Key, text: &str) -> Value {
             number.map_or_else(|| Value::from(text), Value::from)
         }
         Kind::Bool => text.parse::<bool>().map_or_else(|_| Value::from(text), Value::from),
-        Kind::Tables => {
-            let parsed =
-                text.trim().parse::<toml::Value>().ok().and_then(|value| Value::serialize(value).ok());
-            parsed.unwrap_or_else(|| Value::from(text))
-        }
+        Kind::Tables => inline_toml(text).unwrap_or_else(|| Value::from(text)),
         Kind::List => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
             Value::from(items.map(Value::from).collect::<Vec<_>>())
         }
     }
+}
+
+fn inline_toml(text: &str) -> Option<Value> {
+    Value::serialize(text.trim().parse::<toml::Value>().ok()?).ok()
+}
+
+/// Returns a layer with the settings that a program has given to its embedded node. Their values are written
+/// as in environment variables, but a list may also be a TOML array.
+pub(super) fn program(values: &[(String, String)]) -> Result<Layer, ConfigError> {
+    let mut layer = Layer::new(PROGRAM);
+    for (name, text) in values {
+        let key = schema::find(name).ok_or_else(|| unknown(Origin::Program, name.clone()))?;
+        let array = inline_toml(text).filter(|value| key.kind == Kind::List && value.as_array().is_some());
+        layer.set(key.name, array.unwrap_or_else(|| typed(key, text)));
+    }
+    Ok(layer)
 }
 
 /// Reads and parses the TOML configuration file at `path`.
@@ -296,13 +315,12 @@ fn outside_its_table(path: &Path, name: &str) -> Option<ConfigError> {
 }
 
 fn unknown_in_file(path: &Path, key: String) -> ConfigError {
+    unknown(Origin::File(path.to_owned()), key)
+}
+
+fn unknown(origin: Origin, key: String) -> ConfigError {
     let known: Vec<String> = KEYS.iter().map(|key| key.name.to_owned()).collect();
-    ConfigError::UnknownKey {
-        nearest: schema::nearest(&key, &known),
-        key,
-        origin: Origin::File(path.to_owned()),
-        allowed: known.join(", "),
-    }
+    ConfigError::UnknownKey { nearest: schema::nearest(&key, &known), key, origin, allowed: known.join(", ") }
 }
 
 /// Returns one layer for each setting that the given etcd flags set. Each layer is named after its flag, so

@@ -55,6 +55,14 @@ impl PeerSetting {
     }
 }
 
+/// Checks that `ticket` is a node's ticket.
+///
+/// # Errors
+/// Why it is not.
+pub fn validate_peer(ticket: &str) -> Result<(), String> {
+    ticket.parse::<NodeTicket>().map(drop).map_err(|error| error.to_string())
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {

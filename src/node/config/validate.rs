@@ -73,6 +73,7 @@ fn check_discovery(loaded: &Loaded) -> Result<(), ConfigError> {
     }
     let reason = match metrics_addr {
         Some(addr) if addr.port() == 0 => "port 0 selects a random port, which probes could not find",
+        Some(_) if loaded.config.lacks_client_port => return Ok(()),
         Some(addr) if addr == http_addr => "it is the same as http_addr, and needs a port of its own",
         Some(addr)
             if addr.port() == http_addr.port()
@@ -268,7 +269,7 @@ fn check_range(loaded: &Loaded, key: &Key) -> Result<(), ConfigError> {
 
 impl Loaded {
     /// Returns where the setting `key` got its value, such as a flag or a file.
-    pub(crate) fn origin(&self, key: &str) -> Origin {
+    pub fn origin(&self, key: &str) -> Origin {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 

@@ -42,6 +42,7 @@ use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
 use crate::os::systemd;
+use crate::stage::Stage;
 
 /// Capacity of the in-memory disk that holds the temporary endpoint's metadata.
 const METADATA_MAX_BYTES: u64 = 16 * 1024 * 1024;
@@ -74,6 +75,7 @@ pub(crate) struct Starting {
     dialed: Arc<Mutex<BTreeSet<String>>>,
     status: BootstrapStatus,
     waiting: OnceLock<AbortOnDropHandle<()>>,
+    stage: watch::Sender<Stage>,
 }
 
 impl Starting {
@@ -84,6 +86,7 @@ impl Starting {
         identity: &Identity,
         medium: &Medium,
         ticket: Option<JoinTicket>,
+        stage: &watch::Sender<Stage>,
     ) -> Box<Self> {
         let config = &settings.config;
         let key = identity.public_key();
@@ -99,7 +102,13 @@ impl Starting {
             plan: Mutex::default(),
             committed: Mutex::default(),
             repaired: OnceLock::new(),
-            for_endpoint: endpoint_settings(config, identity, reach, config.http_addr, AccessList::default()),
+            for_endpoint: endpoint_settings(
+                config,
+                identity,
+                reach,
+                config.client_port(),
+                AccessList::default(),
+            ),
             // The node ID is a placeholder. This temporary endpoint takes no part in Raft, so the IDs in its
             // address book only need to be distinct.
             book: AddressBook::new(NodeId(u64::MAX), key),
@@ -109,6 +118,7 @@ impl Starting {
             dialed: Arc::default(),
             status: BootstrapStatus::new(""),
             waiting: OnceLock::new(),
+            stage: stage.clone(),
         })
     }
 
@@ -119,7 +129,7 @@ impl Starting {
     /// # Errors
     ///
     /// - `NodeError::TaskFailed` with the text of `failure`, if the node cannot recover from that failure.
-    /// - [`NodeError::Restart`] if the machine has obtained a new ID, and the process must restart to use it.
+    /// - [`NodeError::Restart`] if the machine has obtained a new ID, and the node must restart to use it.
     /// - The error of any step that fails, such as binding the temporary endpoint.
     pub async fn heal(mut self: Box<Self>, failure: Option<String>) -> Result<Option<String>, NodeError> {
         self.failure.clone_from(&failure);
@@ -241,6 +251,9 @@ impl Starting {
             // the node as ready. The join has a timeout, so `systemctl start` can wait for its outcome.
             State::Redeeming => systemd::show(&self.status.message()),
             _ => {
+                if state != State::Examining {
+                    self.stage.send_replace(Stage::WaitsForCluster);
+                }
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
             }
         }
@@ -270,7 +283,7 @@ impl Starting {
     /// running. The other members may need it to reach each other and form a quorum.
     ///
     /// The server does not have to free its port for the relay server of the regular startup. It runs only
-    /// while the node applies for a new node ID, and the process then restarts before it runs Raft.
+    /// while the node applies for a new node ID, and the node then restarts before it runs Raft.
     pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
         if self.relay.get().is_none()
             && let Some(listener) = listen_for_relay(&self.settings.config)?

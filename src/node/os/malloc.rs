@@ -31,9 +31,10 @@ const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 
 /// Limits the number of glibc's allocator heaps, and sets its thresholds for returning memory to the kernel.
 /// Call this while the process still has only one thread, because a heap is never removed once it exists.
-pub fn limit_heaps() {
+#[cfg_attr(not(target_env = "gnu"), expect(unused_variables))]
+pub fn limit_heaps(memory_limit_bytes: Option<u64>) {
     #[cfg(target_env = "gnu")]
-    for (parameter, value) in settings(super::memory::limit_bytes()) {
+    for (parameter, value) in settings(super::memory::limit_bytes(memory_limit_bytes)) {
         set(parameter, value);
     }
 }

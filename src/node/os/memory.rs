@@ -11,10 +11,11 @@ pub(crate) fn available_bytes() -> Option<u64> {
     bytes_in(&read("/proc/meminfo"), "MemAvailable:")
 }
 
-/// Returns the process's memory limit: the lowest of the machine's memory, the cgroup limits, and the rlimits
-/// on data and address space.
-pub(crate) fn limit_bytes() -> u64 {
+/// Returns the node's memory limit: the lowest of the setting `memory_limit_bytes`, the machine's memory, the
+/// cgroup limits, and the rlimits on data and address space.
+pub(crate) fn limit_bytes(memory_limit_bytes: Option<u64>) -> u64 {
     let limits = [
+        memory_limit_bytes,
         physical_bytes(),
         // The memory limit of an LXC container, as in Proxmox, shows only in `/proc/meminfo`.
         bytes_in(&read("/proc/meminfo"), "MemTotal:"),

@@ -1,5 +1,5 @@
-//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the
-//! calls do nothing.
+//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, and
+//! in a program that embeds the node, the calls do nothing.
 //!
 //! Once a node on the Raft backend has started, it sends watchdog keep-alives only while Raft's core task
 //! answers a test request. If that task hangs or the process is suspended, systemd restarts the node after
@@ -11,6 +11,7 @@
 //! killed.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{env, fs};
@@ -38,9 +39,18 @@ const RELOAD_RESULT_FILE: &str = "reload";
 /// The status line that was last sent to systemd, which `systemctl status` shows for this process.
 static LAST_STATUS: Mutex<Option<String>> = Mutex::new(None);
 
-/// Whether systemd has started the process with `Type=notify`.
+/// Whether the node is the whole process. Otherwise, a unit and its socket are those of the embedding
+/// program.
+static SPEAKS_FOR_PROCESS: AtomicBool = AtomicBool::new(false);
+
+/// Lets the node report to the systemd unit of this process, if there is one.
+pub fn speak_for_process() {
+    SPEAKS_FOR_PROCESS.store(true, Ordering::Relaxed);
+}
+
+/// Whether systemd has started the node with `Type=notify`.
 pub(crate) fn is_supervising() -> bool {
-    env::var_os(NOTIFY_SOCKET).is_some()
+    SPEAKS_FOR_PROCESS.load(Ordering::Relaxed) && env::var_os(NOTIFY_SOCKET).is_some()
 }
 
 /// Returns the systemd unit's first `RuntimeDirectory`, or `None` if it has none or systemd does not
@@ -207,6 +217,9 @@ fn status_line(status: &Status) -> String {
 }
 
 fn notify(state: &[NotifyState<'_>]) {
+    if !is_supervising() {
+        return;
+    }
     for field in state {
         if let NotifyState::Status(status) = field {
             *LAST_STATUS.lock().expect("no code panics while it holds this lock") =

@@ -10,7 +10,7 @@ use aspen_access::{AccessList, Configured, listener};
 use aspen_api::{ClientListener, OwnCertificate, Tls, TlsSource};
 use aspen_client::tls::CaFile;
 use aspen_client::token::HttpToken;
-use aspen_model::Founders;
+use aspen_model::{Founders, Peer};
 use aspen_service::members::stored_admission;
 use aspen_store::files::disk::{METADATA_FILE, RealDisk};
 use aspen_store::memory::MemorySizes;
@@ -22,10 +22,8 @@ use aspen_transport::ticket::join::JoinTicket;
 use futures::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::peers::{book, check_id, founders, listed_id};
-use crate::auto_tls;
 use crate::config::{Config, ExtraAddr};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::declaration::MemberSettings;
@@ -34,6 +32,7 @@ use crate::entry::{self, Starting};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
+use crate::{HostContext, auto_tls};
 
 /// The resources that a node acquires before Raft or any task starts, such as its data directory and its
 /// network endpoint for peers.
@@ -56,7 +55,8 @@ pub(crate) struct Resources {
     pub(crate) tls: Option<Tls>,
     /// The ticket to join a cluster with, if the node was given one.
     pub(crate) ticket: Option<JoinTicket>,
-    pub(crate) http_addr: SocketAddr,
+    /// The address of the client port, if the node has one.
+    pub(crate) http_addr: Option<SocketAddr>,
 }
 
 /// The node's listening sockets. They are already open, but no task accepts their connections yet.
@@ -69,17 +69,15 @@ pub(crate) struct Listeners {
 }
 
 impl Resources {
-    /// Locks the data directory, loads the node's secret key and metadata, and opens the ports. `failure` is
-    /// the error that ended the previous run, if any.
+    /// Locks the data directory, loads the node's secret key and metadata, and opens the ports.
     ///
     /// Some steps may wait for the cluster. If `interrupted` completes during such a wait, this function
     /// fails with the error from `interrupted`.
     pub(crate) async fn prepare(
-        mut config: Config,
-        failure: Option<String>,
-        asked_to_stop: &CancellationToken,
+        HostContext { settings, failure, stop, stage, .. }: &HostContext,
         mut interrupted: LocalBoxFuture<'_, NodeError>,
     ) -> Result<(Self, Listeners), NodeError> {
+        let mut config = settings.config.clone();
         let data_dir = DataDir::open(&config.data_dir)?;
         if data_dir.path().join(HIQLITE_DIR).exists() {
             let dir = data_dir.path().to_owned();
@@ -88,10 +86,10 @@ impl Resources {
         }
         // Migrate or repair the data directory only if the node stores its data on disk. An in-memory node
         // must not change the data stored there.
-        let medium = Medium::new(config.storage);
+        let medium = Medium::new(&config);
         let is_on_disk = matches!(medium, Medium::DataDir);
         if is_on_disk && failure.is_none() && !stored_admission::is_stored(&RealDisk, data_dir.path()) {
-            super::migration::run(data_dir.path(), asked_to_stop).await?;
+            super::migration::run(data_dir.path(), &stop.asked).await?;
         }
         let identity = Identity::resolve(
             data_dir.path(),
@@ -102,10 +100,11 @@ impl Resources {
         let ticket = read_join_ticket(&config);
         let mut repaired = None;
         if is_on_disk {
+            refuse_lone_peer_addr(&config, data_dir.path())?;
             entry::carry_out_admission(data_dir.path(), identity.public_key())?;
             let starting =
-                Starting::new(&members, &identity, &medium, ticket.as_ref().ok().cloned().flatten());
-            repaired = unless(&mut interrupted, starting.heal(failure)).await?;
+                Starting::new(&members, &identity, &medium, ticket.as_ref().ok().cloned().flatten(), stage);
+            repaired = unless(&mut interrupted, starting.heal(failure.clone())).await?;
         }
         let ticket = match ticket {
             // Ignore an unreadable join ticket if the node has already joined. The ticket is a secret, so the
@@ -129,7 +128,8 @@ impl Resources {
         medium.claim(&config, data_dir.path(), ticket.is_some())?;
         refuse_missing_metadata(&medium, data_dir.path())?;
         let ticket =
-            unless(&mut interrupted, Starting::new(&members, &identity, &medium, ticket).settle()).await?;
+            unless(&mut interrupted, Starting::new(&members, &identity, &medium, ticket, stage).settle())
+                .await?;
         let reach = reach(&config, &identity, ticket.as_ref());
         let metadata = metadata(&config, &medium, &data_dir, &identity)?;
         let (book, ignored) = book(&config, &metadata)?;
@@ -173,6 +173,19 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
     }
     let metadata = Metadata::open_unnamed(&RealDisk, data_dir.path(), identity.public_key())?;
     Ok(metadata.is_named() && metadata.cluster_id().is_some())
+}
+
+/// Refuses the default peer port of a lone embedded node, if `dir` is that of a member with peers on other
+/// machines. Settings need not show that: a node that has joined with a ticket looks like a lone one.
+fn refuse_lone_peer_addr(config: &Config, dir: &Path) -> Result<(), NodeError> {
+    let is_remote = |peer: &Peer| !peer.info.addresses.iter().any(|addr| addr.ip().is_loopback());
+    // A later step reports metadata that cannot be read.
+    let has_remote_peer =
+        || Metadata::read_only(dir).ok().flatten().is_some_and(|it| it.peers().iter().any(is_remote));
+    if config.has_lone_peer_addr && has_remote_peer() {
+        return Err(NodeError::PeerAddrUnset { dir: dir.to_owned() });
+    }
+    Ok(())
 }
 
 pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
@@ -246,11 +259,11 @@ fn metadata(
 /// actually bound, which matters if the configured port is 0.
 pub(crate) async fn listen_for_clients(
     config: &Config,
-) -> Result<(Vec<ClientListener>, SocketAddr), NodeError> {
+) -> Result<(Vec<ClientListener>, Option<SocketAddr>), NodeError> {
     let failed = |source| NodeError::Http { addr: config.http_addr, source };
-    let main = listener::listen(config.http_addr).map_err(failed)?;
-    let http_addr = main.local_addr().map_err(failed)?;
-    let mut listeners = vec![ClientListener::Tcp(main)];
+    let main = config.client_port().map(listener::listen).transpose().map_err(failed)?;
+    let http_addr = main.as_ref().map(TcpListener::local_addr).transpose().map_err(failed)?;
+    let mut listeners = Vec::from_iter(main.map(ClientListener::Tcp));
     for &ExtraAddr { addr, is_plain } in &config.extra_http_addrs {
         let extra = listener::listen(addr).map_err(|source| NodeError::ExtraHttp { addr, source })?;
         listeners.push(if is_plain { ClientListener::PlainTcp(extra) } else { ClientListener::Tcp(extra) });

@@ -101,7 +101,10 @@ fn client_urls(resources: &Resources) -> impl Fn() -> Vec<String> + use<> {
     let http_addr = resources.http_addr;
     let settings = resources.members.subscribe();
     let metadata = resources.metadata.clone();
-    move || auto_tls::client_urls(&config, http_addr, &settings.borrow().own_hosts(&metadata))
+    move || match http_addr {
+        Some(http_addr) => auto_tls::client_urls(&config, http_addr, &settings.borrow().own_hosts(&metadata)),
+        None => config.advertise_client_urls.iter().map(|url| url.as_str().to_owned()).collect(),
+    }
 }
 
 fn waits_for(Resources { founders, metadata, .. }: &Resources) -> Option<String> {

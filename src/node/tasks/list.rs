@@ -125,7 +125,9 @@ fn storage(
         let raft = started.raft.clone();
         let dir = data_dir.path().to_owned();
         let stop = tasks.stop.clone();
-        tasks.serve("in-memory storage", medium::watch(disk.clone(), raft, metadata.node_id(), dir, stop));
+        let watch =
+            medium::watch(disk.clone(), raft, metadata.node_id(), dir, config.memory_limit_bytes, stop);
+        tasks.serve("in-memory storage", watch);
     }
 }
 

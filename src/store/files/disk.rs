@@ -23,7 +23,7 @@ pub use self::ballast::EMERGENCY_RESERVE_FILE;
 #[cfg(any(test, feature = "simulated-disk"))]
 pub use crate::testing::disk::SimulatedDisk;
 pub use memory::MemoryDisk;
-pub use real::RealDisk;
+pub use real::{LockedFile, RealDisk};
 
 /// A file system. All calls block.
 pub trait Disk: fmt::Debug + Send + Sync {

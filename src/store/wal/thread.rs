@@ -17,7 +17,7 @@ impl Running {
     /// Starts a thread that runs `writer` until the log is dropped, a write fails or the writer panics.
     #[cfg(not(madsim))]
     pub(super) fn start(mut writer: Writer, mut changes: Changes) -> io::Result<Self> {
-        let thread = std::thread::Builder::new().name("aspen-log".to_owned()).spawn(move || {
+        let thread = crate::runtime::threads::spawn("aspen-log", move || {
             let run = std::panic::AssertUnwindSafe(|| {
                 loop {
                     let next = changes.next_batch(writer.max_wait());

@@ -7,6 +7,8 @@ use rustls::crypto::CryptoProvider;
 
 /// Makes the library `ring` the process's default crypto provider for rustls. Without a default, rustls would
 /// panic, because `ractor_cluster` links a second provider and rustls does not choose between two.
+///
+/// A node on Raft must not need this, because the default belongs to a program that embeds the node.
 pub fn choose_provider() {
     // The default can be set only once in a process, so a later call has no effect.
     Arc::unwrap_or_clone(iroh_relay::tls::default_provider()).install_default().ok();

@@ -42,7 +42,6 @@ use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use super::address_book::AddressBook;
 use super::cause::{Cause, bind_advice};
-use super::crypto_provider;
 use super::interfaces::networks::Networks;
 use super::outbound::Outbound;
 use super::outbound::failures::Failures;
@@ -147,7 +146,6 @@ impl NodeEndpoint {
         book: AddressBook,
     ) -> BoxFuture<'static, Result<Arc<Self>, BindError>> {
         Box::pin(async move {
-            crypto_provider::choose_provider();
             let reach = settings.reach;
             let outbound = reach.relay.outbound().await.map_err(BindError::Relays)?;
             let mut for_iroh = reach.clone();

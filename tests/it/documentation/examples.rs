@@ -1,4 +1,4 @@
-//! The examples of the client library, run against a node.
+//! The examples of the libraries, run against a node or with one of their own.
 
 use aspen_client::KvClient;
 use tempfile::TempDir;
@@ -9,6 +9,9 @@ use crate::support::node::{Node, free_tcp_port, free_udp_port};
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
 #[path = "../../../examples/client.rs"]
 mod client;
+
+#[path = "../../../examples/embedded.rs"]
+mod embedded;
 
 #[allow(dead_code, reason = "it names a fixed port, so it is only compiled")]
 #[path = "../../../examples/hello.rs"]
@@ -33,4 +36,9 @@ async fn example_over_http_says_what_it_did() {
         "2502 keys are deleted",
     ];
     assert_eq!(said, expected);
+}
+
+#[test]
+fn embedded_example_passes_its_own_checks_and_ends() {
+    embedded::main().unwrap();
 }

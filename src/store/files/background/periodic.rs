@@ -14,7 +14,7 @@ mod threaded {
     use std::thread::JoinHandle;
     use std::time::Duration;
 
-    use crate::runtime::panic_message;
+    use crate::runtime::{panic_message, threads};
 
     /// A thread that runs its work periodically. Dropping it stops and joins the thread.
     #[derive(Debug)]
@@ -74,7 +74,7 @@ mod threaded {
             panicked: impl Fn(String) + Send + 'static,
         ) -> io::Result<Self> {
             let asked = trigger.clone();
-            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let thread = threads::spawn(name, move || {
                 while asked.wait(interval) {
                     if let Err(panic) = catch_unwind(AssertUnwindSafe(&work)) {
                         return panicked(panic_message(&*panic));

@@ -53,5 +53,5 @@ pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
     };
     // The file is freed on a new thread, because the caller may hold the state's locks, and may be outside
     // any async runtime.
-    std::thread::Builder::new().name("state-free".to_owned()).spawn(free).map(drop)
+    crate::runtime::threads::spawn("state-free", free).map(drop)
 }

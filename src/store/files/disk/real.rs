@@ -19,6 +19,18 @@ use crate::runtime;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
+/// A file or directory that this process has locked. Dropping it releases the lock.
+#[derive(Debug)]
+pub struct LockedFile(pub File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // Closing the file is not enough. If a program that embeds the node has just forked a child, that
+        // child shares the lock until it executes its own program.
+        self.0.unlock().ok();
+    }
+}
+
 impl Disk for RealDisk {
     fn share(&self) -> Arc<dyn Disk> {
         Arc::new(Self)
@@ -65,7 +77,7 @@ impl Disk for RealDisk {
     fn lock_dir(&self, dir: &Path) -> io::Result<DirLock> {
         let dir = File::open(dir)?;
         dir.try_lock()?;
-        Ok(Box::new(dir))
+        Ok(Box::new(LockedFile(dir)))
     }
 
     fn evict_cached(&self, path: &Path, offset: u64, length: u64) {

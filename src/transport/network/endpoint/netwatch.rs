@@ -6,7 +6,7 @@
 use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, FromRawFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -29,10 +29,11 @@ use crate::network::relay_mux::RelayMux;
 const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 
 /// Whether the machine's network interfaces are hidden from iroh. This is a global because the interface list
-/// that netwatch sees is also set for the whole process.
-static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
+/// that netwatch sees is also set for the whole process. It is unset in a program that embeds a node, whose
+/// sockets and view of the network Aspen must not change.
+static IS_HIDDEN: OnceLock<bool> = OnceLock::new();
 
-/// Configures which of the machine's addresses netwatch, iroh's network monitor, can see in a node's process.
+/// Configures which of the machine's addresses netwatch, iroh's network monitor, can see in `aspen-node`.
 /// Normally it sees none, so that iroh knows only the addresses that Aspen gives it.
 ///
 /// The exception is a node that learns its public address from its relay. iroh asks the relay for that
@@ -44,7 +45,7 @@ pub fn configure_node(relay: &Relay, networks: Networks) {
         Relay::N0 => false,
         Relay::Url(url) => RelayMux::is_for(url),
     };
-    IS_HIDDEN.store(is_hidden, Ordering::Relaxed);
+    IS_HIDDEN.set(is_hidden).ok();
     show_only(move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks) });
 }
 
@@ -56,7 +57,7 @@ pub(crate) fn configure_client() {
 
 /// Whether iroh can see the machine's interfaces, and so offers their addresses to peers by itself.
 pub(crate) fn sees_interfaces() -> bool {
-    !IS_HIDDEN.load(Ordering::Relaxed)
+    IS_HIDDEN.get() != Some(&true)
 }
 
 /// Selects which of this machine's `addresses` iroh may see, and returns them as one interface:
@@ -77,11 +78,15 @@ fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
     vec![Interface::new("best", ips.into_iter().map(Into::into))]
 }
 
-/// Binds a node's endpoint, and starts a task that cancels netwatch's subscription to the kernel's route
-/// changes. After that, netwatch reads the machine's interfaces again only when Aspen notifies it.
+/// Binds a node's endpoint. After [`configure_node`], it also starts a task that cancels netwatch's
+/// subscription to the kernel's route changes. netwatch then reads the machine's interfaces again only when
+/// Aspen notifies it.
 pub(crate) fn bind(builder: Builder) -> BoxFuture<'static, Result<Endpoint, BindError>> {
     Box::pin(async move {
         let endpoint = builder.bind().await?;
+        if IS_HIDDEN.get().is_none() {
+            return Ok(endpoint);
+        }
         tokio::spawn(async {
             for pause_ms in UNSUBSCRIBE_PAUSES_MS {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;

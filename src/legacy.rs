@@ -1,14 +1,7 @@
 //! The client API of Aspen's release 0.1.0, for programs that were written against it.
 //!
-//! New programs should use the crate `aspen-client`, which has watches, leases, locks and TLS too. This crate
-//! converts the old types to those of `aspen-model` and back, and re-exports the types that are still the
+//! It converts the old types to those of `aspen-model` and back, and re-exports the types that are still the
 //! same. It must never grow a feature, and no other part of Aspen may use it.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`kv::client`] | the client over HTTP |
-//! | [`kv::types`] | keys, values, requests, replies and errors |
-//! | [`transport::client`] | the client over iroh |
 
 pub mod kv;
 pub mod transport;

@@ -1,0 +1,111 @@
+//! Collects the settings of an embedded node, and starts it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aspen_node::config::{Loaded, Origin, ProgramSettings};
+
+use super::error::{Error, ErrorKind};
+use super::handle::BootstrapHandle;
+use super::life::Life;
+use super::private_dir::PrivateDir;
+
+/// The settings of a node that is about to start.
+///
+/// They are the settings of `aspen-node`, which `docs/reference/configuration.md` lists. The node reads no
+/// `ASPEN_*` variable, and three defaults differ:
+///
+/// | setting | default |
+/// |---|---|
+/// | `http_addr` | none, so the node has no client port |
+/// | `iroh_addr` | a free port of loopback, unless `initial_cluster`, `peers`, `bootstrap` or `join_ticket_file` asks for other members |
+/// | `memory_limit_bytes` | 512 MiB |
+///
+/// `log_filter` and `log_format` have no effect, because the program owns logging.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Builder {
+    settings: ProgramSettings,
+    data_dir: Option<PathBuf>,
+    /// The temporary directory in which `data_dir` lies, if any.
+    pub(crate) within: Option<Arc<PrivateDir>>,
+}
+
+impl Builder {
+    /// A node that keeps its data in the directory `dir`, which it creates if that is missing. A write that
+    /// the node has acknowledged survives a kill of the program and a power cut.
+    pub fn on_disk(dir: impl Into<PathBuf>) -> Self {
+        Self { settings: ProgramSettings::default(), data_dir: Some(dir.into()), within: None }
+            .set("storage", "redb")
+    }
+
+    /// A node that keeps its data in memory, and loses it when it stops.
+    ///
+    /// A lone node keeps its key and a few other files in a private temporary directory, which is removed
+    /// with the node. A member of a cluster needs the setting `data_dir` for them, and must join under a new
+    /// ID after each stop.
+    pub fn in_memory() -> Self {
+        Self { settings: ProgramSettings::default(), data_dir: None, within: None }.set("storage", "memory")
+    }
+
+    /// Sets the setting `name`, such as `http_addr` or `kv.max_txn_ops`. [`Self::start`] checks it.
+    ///
+    /// `value` is written as in the setting's environment variable, so commas separate the items of a list. A
+    /// list may also be a TOML array, as `peers` needs for its tables:
+    /// `[{ node_id = 2, public_key = "7662…", addresses = ["rome:4601"] }]`.
+    pub fn set(mut self, name: &str, value: impl ToString) -> Self {
+        self.settings.values.push((name.to_owned(), value.to_string()));
+        self
+    }
+
+    /// Reads further settings from a configuration file of `aspen-node`. The builder's own settings, and its
+    /// choice of a directory or memory, override the file. A second call replaces the first.
+    pub fn config_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.settings.file = Some(path.into());
+        self
+    }
+
+    /// Starts the node. Returns once its ports are open, or once it has begun to wait for the other hosts of
+    /// `initial_cluster`. So one task can start several members in turn. [`BootstrapHandle::ready`] waits
+    /// until the node serves.
+    ///
+    /// If the program has stopped or dropped a node with the same directory, and that has not ended yet, this
+    /// waits for it. Dropping the future stops the new node.
+    ///
+    /// # Errors
+    ///
+    /// If a setting is invalid, the directory or a port is in use, or the node fails while it starts.
+    pub async fn start(mut self) -> Result<BootstrapHandle, Error> {
+        if let Some(dir) = self.data_dir.take() {
+            self.set_data_dir_first(dir)?;
+        }
+        let mut settings = self.load()?;
+        let mut own_dir = None;
+        if settings.origin("data_dir") == Origin::Default {
+            let dir = PrivateDir::create()?;
+            self.set_data_dir_first(dir.path().to_owned())?;
+            settings = self.load()?;
+            self.within = Some(dir.clone());
+            own_dir = Some(dir.remove_on_drop());
+        }
+        for warning in settings.config.warnings() {
+            tracing::warn!("{warning}");
+        }
+        let handle = BootstrapHandle::new(Life::begin(settings, self.within).await?, own_dir);
+        handle.life.started().await?;
+        Ok(handle)
+    }
+
+    fn set_data_dir_first(&mut self, dir: PathBuf) -> Result<(), Error> {
+        let text = dir.into_os_string().into_string().map_err(|dir| {
+            let message = format!("the path {} is not UTF-8. Choose another directory", dir.display());
+            Error::new(ErrorKind::InvalidSettings, message)
+        })?;
+        self.settings.values.insert(0, ("data_dir".to_owned(), text));
+        Ok(())
+    }
+
+    fn load(&self) -> Result<Loaded, Error> {
+        self.settings.load().map_err(|error| Error::new(ErrorKind::InvalidSettings, error))
+    }
+}

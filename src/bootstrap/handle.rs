@@ -1,0 +1,98 @@
+//! The handle by which a program uses and stops its node.
+
+use std::fmt;
+use std::sync::Arc;
+
+use aspen_client::KvClient;
+use aspen_model::Peer;
+
+use super::error::Error;
+use super::life::Life;
+use super::private_dir::RemoveOnDrop;
+
+/// A node that runs inside this program.
+///
+/// Dropping the handle stops the node, but does not wait for that. Before the program exits, await
+/// [`Self::stop`], so that a leader can hand over its leadership. Every future of the handle may be dropped
+/// at any `await`.
+#[must_use = "dropping the handle stops the node"]
+pub struct BootstrapHandle {
+    pub(crate) life: Arc<Life>,
+    client: KvClient,
+    /// The temporary directory of a lone node in memory.
+    own_dir: Option<RemoveOnDrop>,
+}
+
+impl BootstrapHandle {
+    pub(super) fn new(life: Arc<Life>, own_dir: Option<RemoveOnDrop>) -> Self {
+        let node = life.clone();
+        let client = KvClient::builder().in_process(move || node.clone().connect()).build();
+        Self { life, client: client.expect("the client has an address, and reads no file"), own_dir }
+    }
+
+    /// A client of this node, which is cheap to clone. It needs no port and no token, and has all
+    /// permissions.
+    ///
+    /// It reaches the cluster only through this node. It keeps working after the node has healed, and its
+    /// calls fail once the node has ended.
+    pub fn client(&self) -> &KvClient {
+        &self.client
+    }
+
+    /// Waits until the node's ports are open, and returns its ID, its public key and its addresses:
+    /// `info.addresses` are those of the peer port, and `info.http_addr` is the client port, if there is one.
+    ///
+    /// A node that heals gets a new ID, and chooses a port of 0 again.
+    ///
+    /// # Errors
+    ///
+    /// If the node has ended.
+    pub async fn addresses(&self) -> Result<Peer, Error> {
+        Ok(self.life.ports().await?.peer)
+    }
+
+    /// Waits until the node is a member of a cluster with a leader, has caught up, and has answered a
+    /// linearizable read. There is no time limit, and the log says what the node waits for.
+    ///
+    /// # Errors
+    ///
+    /// If the node has ended.
+    pub async fn ready(&self) -> Result<(), Error> {
+        self.life.ready().await
+    }
+
+    /// Stops the node, and waits until it has given back its threads, ports, files and memory. A leader first
+    /// hands over its leadership. The node stays a member of its cluster.
+    ///
+    /// # Errors
+    ///
+    /// If the node had failed, or is [stuck](super::ErrorKind::Stuck).
+    pub async fn stop(&self) -> Result<(), Error> {
+        self.life.ask_to_stop();
+        let ended = self.ended().await;
+        self.own_dir.iter().for_each(RemoveOnDrop::remove);
+        ended
+    }
+
+    /// Waits until the node has ended. A node that fails stops serving at once, and leaves the program
+    /// running, so await this beside the program's own work. A node that heals does not end.
+    ///
+    /// # Errors
+    ///
+    /// The reason, unless the program has stopped the node.
+    pub async fn ended(&self) -> Result<(), Error> {
+        self.life.ended().await
+    }
+}
+
+impl Drop for BootstrapHandle {
+    fn drop(&mut self) {
+        self.life.ask_to_stop();
+    }
+}
+
+impl fmt::Debug for BootstrapHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BootstrapHandle").field("data_dir", &self.life.data_dir).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,67 @@
+//! Connections to nodes that run inside this process. The crate `aspen` opens them as streams in memory.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::{fmt, io};
+
+use hyper::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::io::DuplexStream;
+use tower::{BoxError, Service};
+
+use crate::any_connector::{AnyConnector, AnyStream, Opening};
+use crate::{Address, KvClientBuilder};
+
+/// A node in this process, with the address by which the client knows it.
+#[derive(Clone)]
+pub(crate) struct EmbeddedNode {
+    address: Address,
+    open: Arc<dyn Fn() -> Opening + Send + Sync>,
+}
+
+impl fmt::Debug for EmbeddedNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.address, f)
+    }
+}
+
+impl KvClientBuilder {
+    /// Adds a member that runs inside this process. `open` opens a connection to it.
+    #[doc(hidden)]
+    pub fn in_process<F>(mut self, open: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<DuplexStream>> + Send + 'static,
+    {
+        let address = Address::of_embedded_node(self.embedded.len() + 1);
+        let open = move || -> Opening {
+            let stream = open();
+            Box::pin(async { Ok(Box::new(TokioIo::new(stream.await?)) as Box<dyn AnyStream>) })
+        };
+        self.embedded.push(EmbeddedNode { address: address.clone(), open: Arc::new(open) });
+        self.address(address)
+    }
+}
+
+/// Opens the connections of a client: in memory to its embedded nodes, and over sockets to all others.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberConnector {
+    pub(crate) sockets: AnyConnector,
+    pub(crate) embedded: Arc<[EmbeddedNode]>,
+}
+
+impl Service<Uri> for MemberConnector {
+    type Response = Box<dyn AnyStream>;
+    type Error = BoxError;
+    type Future = Opening;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Opening {
+        match self.embedded.iter().find(|node| uri.host() == Some(node.address.authority())) {
+            Some(node) => (node.open)(),
+            None => self.sockets.open(uri),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Aspen is a linearizable, replicated key-value store. With this crate, a node runs inside your program, so
+//! three copies of the program form a store, with nothing else to deploy.
+//!
+//! ```
+//! use aspen::bootstrap::Builder;
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let node = Builder::in_memory().start().await?;
+//! node.client().put("greeting", "hello").await?;
+//! let greeting = node.client().get("greeting").await?;
+//! assert_eq!(greeting.map(|pair| pair.value), Some("hello".into()));
+//! node.stop().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | to do this | use |
+//! |---|---|
+//! | run a node, alone or as a member of a cluster | [`bootstrap`] |
+//! | test a program on one node or on three | [`testing`] |
+//! | read, write, watch and lock | [`KvClient`], with the types of [`client`] and [`model`] |
+//!
+//! A program that only talks to a cluster should depend on the crate `aspen-client`, which builds in a
+//! fraction of the time. [`bootstrap`] lists the limits of an embedded node: it runs only on Linux, and a
+//! crash or a pause of your program is one of a member.
+//!
+//! The modules [`kv`], [`transport`], [`config`] and [`limits`] are the client API of release 0.1.0, for
+//! programs that were written against it.
+
+pub mod bootstrap;
+mod legacy;
+pub mod testing;
+
+pub use aspen_client as client;
+pub use aspen_client::KvClient;
+pub use aspen_model as model;
+
+pub use self::legacy::{config, kv, limits, transport};

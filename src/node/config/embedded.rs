@@ -1,0 +1,72 @@
+//! Loads the settings of a node that a program embeds. They are those of `aspen-node`, but come from the
+//! program instead of flags and the environment, and a few have other defaults.
+
+use std::path::PathBuf;
+
+use figment::Figment;
+
+use super::layers::{self, Layer};
+use super::{Config, ConfigError, ControlBackend, Loaded, Origin, Storage, home, validate, validate_peer};
+
+/// The default of `memory_limit_bytes`. The rest of the process's memory is the program's.
+const MEMORY_LIMIT_BYTES: u64 = 512 * 1024 * 1024;
+
+/// The default of `iroh_addr` for a node that is alone: a free port of loopback.
+const LONE_PEER_ADDR: &str = "127.0.0.1:0";
+
+/// The settings that a program has given.
+#[derive(Clone, Debug, Default)]
+pub struct ProgramSettings {
+    /// A configuration file of `aspen-node`.
+    pub file: Option<PathBuf>,
+    /// Settings by their names, with values as text. They override the file, and a later one overrides an
+    /// earlier one.
+    pub values: Vec<(String, String)>,
+}
+
+impl ProgramSettings {
+    /// Loads and validates the settings. The node has a client port only if they set `http_addr`.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`], which names the setting or the file, and what is allowed.
+    pub fn load(&self) -> Result<Loaded, ConfigError> {
+        let file = self.file.as_deref().map(layers::file).transpose()?;
+        let program = layers::program(&self.values)?;
+        let over = |defaults: &Layer| {
+            let figment = Figment::from(layers::defaults()).merge(defaults);
+            Loaded::extract(file.iter().fold(figment, Figment::merge).merge(&program))
+        };
+        let mut defaults = Layer::of_defaults();
+        defaults.set("memory_limit_bytes", MEMORY_LIMIT_BYTES);
+        let is_alone = over(&defaults)?.config.is_alone();
+        if is_alone {
+            defaults.set("iroh_addr", LONE_PEER_ADDR);
+        }
+        let mut loaded = over(&defaults)?;
+        loaded.config.lacks_client_port = loaded.origin("http_addr") == Origin::Default;
+        loaded.config.has_lone_peer_addr = is_alone && loaded.origin("iroh_addr") == Origin::Default;
+        if loaded.config.control_backend != ControlBackend::Raft {
+            return Err(loaded.refused("control_backend", "a program can embed only a node on raft"));
+        }
+        let may_lack_directory = is_alone && loaded.config.storage == Storage::Memory;
+        if loaded.origin("data_dir") == Origin::Default && !may_lack_directory {
+            let reason = "only a lone node in memory can do without data_dir. A member of a cluster keeps its key and its former IDs there";
+            return Err(loaded.refused("storage", reason));
+        }
+        let home = std::env::var_os("HOME").map(|home| ("HOME".into(), home));
+        home::expand(&mut loaded, home.as_slice())?;
+        validate::check(&loaded, validate_peer)?;
+        // The program may change its working directory while the node runs.
+        for (_, path) in loaded.config.paths_mut() {
+            *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+        }
+        Ok(loaded)
+    }
+}
+
+impl Config {
+    fn is_alone(&self) -> bool {
+        self.starts_alone() && self.join_ticket_file.is_none()
+    }
+}
