@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks that programs written against a release still compile with aspen-client, aspen-model and the library in
-# src/legacy. It compares rustdoc's JSON of the release with that of the working tree, and refuses new public types that
+# Checks that programs written against a release still compile with the crates aspen, aspen-client and
+# aspen-model. It compares rustdoc's JSON of the release with that of the working tree, and refuses new public types that
 # are exhaustive. CONTRIBUTING.md has the rules, under "Compatibility".
 #
 #   scripts/check/api.sh           against every release that has the crates, which it takes from git's history
@@ -43,7 +43,7 @@ flock 9
 scratch="$(mktemp -d)"
 trap 'rm -rf "$scratch"' EXIT
 # A release is documented again when rustc or the way of documenting changes.
-method="$({ rustc -vV && cat "$TOOLS/document.py" "$TOOLS/stand_ins.rs"; } | git hash-object --stdin)"
+method="$({ rustc -vV && cat "$TOOLS/document.py" "$TOOLS"/stand_in*.rs; } | git hash-object --stdin)"
 
 # document DIRECTORY: writes the JSON of the source archive on the standard input to DIRECTORY.
 document() {

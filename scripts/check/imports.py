@@ -16,7 +16,10 @@ from pathlib import Path
 
 Name = tuple[str, ...]
 
+SOURCE = Path(__file__).resolve().parents[2] / "src"
 TEST_MODULES = {"tests", "testing", "fuzz", "fakes"}
+# Unlike the other modules of that name, `aspen::testing` is part of the product.
+PUBLIC_TESTING = SOURCE / "testing.rs"
 COMMENTS_AND_LITERALS = re.compile(r"""//[^\n]*|\bb?r(#*)".*?"\1|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)'""", re.DOTALL)
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}|#\[cfg\(test\)\]\s*(?:pub\S* )?use [^;]*;", re.M | re.S)
 USE = re.compile(r"\buse ([\w:{},*\s]+);")
@@ -49,9 +52,10 @@ class Crate:
     def __init__(self, root: Path) -> None:
         self.imports: dict[Name, dict[str, Name]] = {}
         self.paths: dict[Name, list[Name]] = {}
+        other_crates = {"bin", *(lib.parent.name for lib in root.glob("*/lib.rs"))}
         for file in sorted(root.rglob("*.rs")):
             parts = file.relative_to(root).with_suffix("").parts
-            if TEST_MODULES.isdisjoint(parts):
+            if parts[0] not in other_crates and (TEST_MODULES.isdisjoint(parts) or file.resolve() == PUBLIC_TESTING):
                 module = () if parts == ("lib",) else parts
                 code = INLINE_TESTS.sub("", COMMENTS_AND_LITERALS.sub("", file.read_text()))
                 used = [leaf for tree in USE.findall(code) for leaf in leaves(tree)]
@@ -90,7 +94,7 @@ class Crate:
 
 
 def main(source: Path) -> int:
-    roots = sorted(lib.parent for lib in source.glob("*/lib.rs"))
+    roots = sorted(lib.parent for lib in [*source.glob("lib.rs"), *source.glob("*/lib.rs")])
     cycles = [(root, cycle) for root in roots for cycle in Crate(root).cycles()]
     for root, cycle in cycles:
         print(f"{root} has an import cycle: {' -> '.join('/'.join(module) for module in cycle)}")
@@ -101,4 +105,4 @@ def main(source: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[2] / "src"))
+    sys.exit(main(Path(sys.argv[1]) if sys.argv[1:] else SOURCE))

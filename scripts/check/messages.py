@@ -11,6 +11,7 @@ clap turns into --help. Tests and the messages of assertions are left out.
 import difflib
 import re
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +20,8 @@ SOURCE = ROOT / "src"
 SNAPSHOTS = ROOT / "tests/snapshots/messages"
 
 LEFT_OUT = {"tests", "testing", "fuzz", "fakes"}
+# Unlike the other modules of that name, `aspen::testing` is part of the product.
+PUBLIC_TESTING = SOURCE / "testing.rs"
 GENERATED = SOURCE / "model/messages"
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}", re.M | re.S)
 USES_CLAP = re.compile(r"derive\([^)]*\b(?:Parser|Args|Subcommand|ValueEnum)\b")
@@ -52,11 +55,19 @@ def script_texts(source: str) -> Iterator[str]:
     return (one_line(token["text"]) for token in SCRIPT_TOKEN.finditer(source) if token["text"])
 
 
-def snapshot_of(crate: Path) -> str:
+def files_by_snapshot() -> dict[str, list[Path]]:
+    """Each directory in src has a snapshot, which includes the file of the same name. So has each other file there."""
+    files: dict[str, list[Path]] = defaultdict(list)
+    for file in sorted([*SOURCE.rglob("*.rs"), *SOURCE.rglob("*.js")]):
+        parts = file.relative_to(SOURCE).with_suffix("").parts
+        if GENERATED not in file.parents and (LEFT_OUT.isdisjoint(parts) or file == PUBLIC_TESTING):
+            files[parts[0]].append(file)
+    return files
+
+
+def snapshot_of(files: list[Path]) -> str:
     lines: list[str] = []
-    for file in sorted([*crate.rglob("*.rs"), *crate.rglob("*.js")]):
-        if GENERATED in file.parents or LEFT_OUT.intersection(file.relative_to(crate).with_suffix("").parts):
-            continue
+    for file in files:
         extract = rust_texts if file.suffix == ".rs" else script_texts
         texts = [text for text in dict.fromkeys(extract(file.read_text())) if SEVERAL_WORDS.search(text)]
         if texts:
@@ -69,8 +80,8 @@ def main() -> int:
         print(__doc__, file=sys.stderr)
         return 2
     status = 0
-    for crate in sorted(path for path in SOURCE.iterdir() if path.is_dir()):
-        file, current = SNAPSHOTS / f"{crate.name}.txt", snapshot_of(crate)
+    for stem, files in files_by_snapshot().items():
+        file, current = SNAPSHOTS / f"{stem}.txt", snapshot_of(files)
         stored = file.read_text() if file.exists() else ""
         if current == stored:
             continue

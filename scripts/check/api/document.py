@@ -24,10 +24,13 @@ TEST_FEATURE = "next-version"
 # It compiles a C library for minutes. So only rustdoc enables it, without the private module that uses that library.
 SLOW_FEATURE, SLOW_MODULE = "aws-lc", Path("src/client/tls/aws_lc.rs")
 
-LEGACY = Path("src/legacy/lib.rs")
-LEGACY_DEPENDENCIES = ["aspen_client", "aspen_model", "bytes", "serde", "serde_json", "thiserror", "uuid"]
+# The root of the crate `aspen`, in releases before 0.1.8 and in later ones.
+ROOTS = [Path("src/legacy/lib.rs"), Path("src/lib.rs")]
+# The dependencies of that crate which are checked anyway, for PACKAGES. All others need a stand-in.
+DEPENDENCIES = ["aspen_client", "aspen_model", "bytes", "serde", "serde_json", "thiserror", "tokio", "tracing", "uuid"]
 STAND_INS = Path(__file__).resolve().with_name("stand_ins.rs")
-STAND_IN_NAMES = ["aspen_node", "aspen_raft", "aspen_transport", "iroh"]
+STAND_IN_NAMES = ["aspen_access", "aspen_node", "aspen_raft", "aspen_store", "aspen_transport", "iroh", "tempfile"]
+STAND_IN_DERIVES = STAND_INS.with_name("stand_in_derives.rs")
 
 
 def run(command: list[str], **variables: str) -> str:
@@ -74,14 +77,17 @@ def document_packages(build: Path, output: Path, packages: list[str], arguments:
         shutil.move(build / "doc" / f"{name.replace('-', '_')}.json", output)
 
 
-def document_legacy(build: Path, output: Path, files: list[str]) -> None:
+def document_root(root: Path, build: Path, output: Path, files: list[str]) -> None:
     """Calls rustdoc without cargo, which would first check the whole server."""
     stand_ins = build / "libstand_ins.rmeta"
     run(["rustc", str(STAND_INS), "--crate-type=lib", "--emit=metadata", "-o", str(stand_ins)])
+    derives = build / "libstand_in_derives.so"
+    run(["rustc", str(STAND_IN_DERIVES), "--crate-type=proc-macro", "-o", str(derives)])
     crates = {Path(file).name.removeprefix("lib").rpartition("-")[0]: file for file in files}
-    externs = [f"--extern={name}={crates[name]}" for name in LEGACY_DEPENDENCIES]
+    externs = [f"--extern={name}={crates[name]}" for name in DEPENDENCIES if name in crates]
     externs += [f"--extern={name}={stand_ins}" for name in STAND_IN_NAMES]
-    crate = [str(LEGACY), "--crate-name=aspen", "--crate-type=lib", "--edition=2024"]
+    externs += [f"--extern=derive_more={derives}"]
+    crate = [str(root), "--crate-name=aspen", "--crate-type=lib", "--edition=2024"]
     run(["rustdoc", *crate, *JSON_FLAGS, *externs, f"-Ldependency={build}/debug/deps", f"--out-dir={output}"])
 
 
@@ -93,8 +99,8 @@ def main() -> None:
 
     versions = check([])
     document_packages(build, output / "default", list(PACKAGES), [], [])
-    if LEGACY.exists():
-        document_legacy(build, output / "default", list(versions))
+    if root := next(filter(Path.exists, ROOTS), None):
+        document_root(root, build, output / "default", list(versions))
         features["aspen"] = features_of(".")
 
     if packages := [name for name in PACKAGES if features[name]]:

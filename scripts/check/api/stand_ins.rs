@@ -1,19 +1,53 @@
-//! Stands in for the server's crates and iroh while rustdoc reads src/legacy, because checking those takes
-//! minutes. rustdoc skips the bodies of functions, so it needs only the names that src/legacy imports, today
-//! and in each release.
+//! Stands in for the server's crates, iroh and tempfile while rustdoc reads the crate `aspen`, because
+//! checking those takes minutes. rustdoc skips the bodies of functions, so it needs only the names that
+//! `aspen` imports, today and in each release.
+//!
+//! Each stand-in is `Send` and `Sync`, even if the real type is not. So the comparison misses that a public
+//! type has lost one of these traits through a field of such a type.
 
+pub struct HostContext;
+pub struct NodeError;
+pub struct NodeRuntime;
+pub struct Ports;
 pub struct SecretKey;
+pub struct SettingsSource;
+pub struct Stage;
+pub struct TempDir;
 
 pub mod config {
     pub use crate::secret_file;
+
+    pub struct Loaded;
+    pub struct Origin;
+    pub struct ProgramSettings;
 }
 
 pub mod forward {
     pub struct ForwardError;
 }
 
+pub mod identity {}
+
+pub mod logging {
+    pub struct LogControl;
+}
+
+pub mod open_files {}
+
+pub mod os {
+    pub mod signals {
+        pub struct Stop;
+    }
+}
+
 pub mod peer {
     pub use crate::tunnel;
+}
+
+pub mod runtime {
+    pub mod threads {}
+
+    pub fn panic_message() {}
 }
 
 pub mod secret_file {}
