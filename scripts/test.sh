@@ -28,8 +28,8 @@ declare -A STEPS_OF=(
   [short]='nextest build short-tests'
   [random]='random-tests'
   [processes]='next-version without-hiqlite long-tests'
-  # The longest come first, except for SUITE_THAT_RUNS_ALONE.
-  [suites]='soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke sites monitoring nat nix documents deploy memory'
+  # The longest come first, except for SUITES_THAT_RUN_ALONE.
+  [suites]='soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke sites monitoring nat nix documents deploy memory dependency'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
   [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api'
@@ -38,9 +38,9 @@ declare -A STEPS_OF=(
 OTHER_STEPS='advisories stress'
 # A suite mostly waits for timers. More than this would starve the nodes of a machine with two cores.
 SUITE_WORKERS_COUNT=3
-# This suite floods its nodes, and checks that they still answer another client in time. Beside other suites, the nodes
-# would get too little CPU time for that.
-SUITE_THAT_RUNS_ALONE=memory
+# `memory` floods its nodes, and checks that they still answer another client in time. Beside other suites, the nodes
+# would get too little CPU time for that. `dependency` keeps all cores busy with a build, and then runs forty nodes.
+SUITES_THAT_RUN_ALONE='memory dependency'
 
 list() {
   local group
@@ -58,7 +58,7 @@ run_step() {
 suite_worker() {
   local suite
   for suite in ${STEPS_OF[suites]}; do
-    [[ $suite != "$SUITE_THAT_RUNS_ALONE" ]] || continue
+    [[ " $SUITES_THAT_RUN_ALONE " != *" $suite "* ]] || continue
     ! mkdir "$STATE/$suite.worker" 2>/dev/null || run_step "$suite"
   done
 }
@@ -77,7 +77,7 @@ run_suites() {
   exit_if_interrupted
   for _ in $(seq "$SUITE_WORKERS_COUNT"); do in_background suite_worker; done
   await_background
-  run_step "$SUITE_THAT_RUNS_ALONE"
+  for suite in $SUITES_THAT_RUN_ALONE; do run_step "$suite"; done
 }
 
 names=("${@-short}")

@@ -193,6 +193,7 @@ step_long-tests() {
 
 declare -A ABOUT_SUITE=(
   [console]='every page of the web console in Chromium'
+  [dependency]='a crate that embeds nodes, with aspen from a git URL, and twenty of its tests at once'
   [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
   [documents]='commands of the guides'
   [etcd-clients]='test suites of four etcd clients'
