@@ -48,6 +48,7 @@
 
 mod builder;
 mod error;
+mod farewell;
 mod handle;
 mod life;
 pub(crate) mod private_dir;

@@ -13,7 +13,7 @@ use super::private_dir::PrivateDir;
 /// The settings of a node that is about to start.
 ///
 /// They are the settings of `aspen-node`, which `docs/reference/configuration.md` lists. The node reads no
-/// `ASPEN_*` variable, and three defaults differ:
+/// `ASPEN_*` variable and no systemd credential, and three defaults differ:
 ///
 /// | setting | default |
 /// |---|---|
@@ -42,8 +42,8 @@ impl Builder {
     /// A node that keeps its data in memory, and loses it when it stops.
     ///
     /// A lone node keeps its key and a few other files in a private temporary directory, which is removed
-    /// with the node. A member of a cluster needs the setting `data_dir` for them, and must join under a new
-    /// ID after each stop.
+    /// with the node. A member of a cluster needs the setting `data_dir` for them, cannot use
+    /// `initial_cluster`, and must join under a new ID after each stop.
     pub fn in_memory() -> Self {
         Self { settings: ProgramSettings::default(), data_dir: None, within: None }.set("storage", "memory")
     }
@@ -52,7 +52,8 @@ impl Builder {
     ///
     /// `value` is written as in the setting's environment variable, so commas separate the items of a list. A
     /// list may also be a TOML array, as `peers` needs for its tables:
-    /// `[{ node_id = 2, public_key = "7662…", addresses = ["rome:4601"] }]`.
+    /// `[{ node_id = 2, public_key = "7662…", addresses = ["rome:4601"] }]`. `users` and `roles` each take
+    /// one inline table, as in `{ root = { password_file = "/etc/app/root" } }`.
     pub fn set(mut self, name: &str, value: impl ToString) -> Self {
         self.settings.values.push((name.to_owned(), value.to_string()));
         self
@@ -70,7 +71,8 @@ impl Builder {
     /// until the node serves.
     ///
     /// If the program has stopped or dropped a node with the same directory, and that has not ended yet, this
-    /// waits for it. Dropping the future stops the new node.
+    /// waits for it. Dropping the future stops the new node. A repair of the directory can take long, and is
+    /// finished first.
     ///
     /// # Errors
     ///

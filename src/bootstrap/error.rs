@@ -5,7 +5,8 @@ use aspen_node::NodeError;
 
 /// Why an embedded node did not start, or has ended. The message says what happened, and what to do.
 ///
-/// A message may name a flag of `aspen-node`, such as `--http-addr`. It stands for the setting of that name.
+/// A message may name a flag of `aspen-node`, such as `--http-addr`. It stands for the setting of that name,
+/// and `--join` for `join_ticket_file`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {

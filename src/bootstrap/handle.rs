@@ -1,12 +1,14 @@
 //! The handle by which a program uses and stops its node.
 
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use aspen_client::KvClient;
 use aspen_model::Peer;
+use tokio::io::DuplexStream;
 
 use super::error::Error;
+use super::farewell;
 use super::life::Life;
 use super::private_dir::RemoveOnDrop;
 
@@ -26,15 +28,16 @@ pub struct BootstrapHandle {
 impl BootstrapHandle {
     pub(super) fn new(life: Arc<Life>, own_dir: Option<RemoveOnDrop>) -> Self {
         let node = life.clone();
-        let client = KvClient::builder().in_process(move || node.clone().connect()).build();
+        let client = KvClient::builder().in_process(move || connect(node.clone())).build();
         Self { life, client: client.expect("the client has an address, and reads no file"), own_dir }
     }
 
     /// A client of this node, which is cheap to clone. It needs no port and no token, and has all
     /// permissions.
     ///
-    /// It reaches the cluster only through this node. It keeps working after the node has healed, and its
-    /// calls fail once the node has ended.
+    /// It reaches the cluster only through this node, and keeps working after the node has healed. Once the
+    /// node has ended, its calls, locks and mirrors fail with the code `node_ended`. A new start has a new
+    /// client.
     pub fn client(&self) -> &KvClient {
         &self.client
     }
@@ -82,6 +85,13 @@ impl BootstrapHandle {
     /// The reason, unless the program has stopped the node.
     pub async fn ended(&self) -> Result<(), Error> {
         self.life.ended().await
+    }
+}
+
+async fn connect(life: Arc<Life>) -> io::Result<DuplexStream> {
+    match life.reason_of_end() {
+        Some(reason) => Ok(farewell::connect(&reason)),
+        None => life.connect().await,
     }
 }
 

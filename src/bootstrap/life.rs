@@ -191,16 +191,20 @@ impl Life {
     /// Opens a connection for a client. It fails at once unless the node is up, so that the client knows that
     /// nothing was sent, and tries again or goes to another member.
     pub(crate) async fn connect(self: Arc<Self>) -> io::Result<DuplexStream> {
-        let refused = |reason: String| Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason));
         let stage = self.stage.borrow().clone();
-        match (self.end.get(), stage) {
-            (Some(Ok(())), _) => refused(stopped().to_string()),
-            (Some(Err(error)), _) => refused(format!("the node has ended: {error}")),
-            (None, Stage::Up(ports)) => ports.connect().await,
-            (None, Stage::Starting) => refused("the node is starting".to_owned()),
-            (None, Stage::WaitsForCluster) => refused("the node waits for its cluster".to_owned()),
-            (None, Stage::Stopping) => refused("the node is stopping".to_owned()),
-        }
+        let reason = match stage {
+            _ if self.end.initialized() => "the node has ended",
+            Stage::Up(ports) => return ports.connect().await,
+            Stage::Starting => "the node is starting",
+            Stage::WaitsForCluster => "the node waits for its cluster",
+            Stage::Stopping => "the node is stopping",
+        };
+        Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason))
+    }
+
+    /// Returns why the node has ended, if it has.
+    pub(super) fn reason_of_end(&self) -> Option<Error> {
+        self.end.get().map(|end| end.clone().err().unwrap_or_else(stopped))
     }
 
     pub(super) fn ask_to_stop(&self) {

@@ -73,8 +73,8 @@ pub trait Host: Send + Sync + 'static {
     /// Sets the log filter, or restores the configured one. Returns the new filter and the previous one.
     ///
     /// # Errors
-    /// If the filter is invalid, or the node does not own it. The string says why.
-    fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String>;
+    /// [`FilterRefusal`]. The previous filter then stays in force.
+    fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), FilterRefusal>;
 
     /// The last warnings and errors, as a JSON array.
     ///
@@ -100,4 +100,13 @@ pub trait Host: Send + Sync + 'static {
     /// # Errors
     /// If listing the directory takes longer than `timeout`.
     async fn files(&self, timeout: Duration) -> Result<Value, String>;
+}
+
+/// Why a node keeps its log filter. Each string gives the reason.
+#[derive(Debug)]
+pub enum FilterRefusal {
+    /// The new filter is invalid.
+    Invalid(String),
+    /// The node cannot change its filter at all.
+    Unchangeable(String),
 }

@@ -9,7 +9,7 @@ use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
 use aspen_raft::guard::Stage;
 use openraft::ServerState;
 
-use super::agent::Agent;
+use super::agent::{Agent, FilterRefusal};
 
 /// Longest wait for the result of an election that an operator asked for. An election takes a few round trips
 /// and disk syncs.
@@ -100,9 +100,11 @@ pub(crate) async fn transfer_leader(
 /// Sets the log filter, or restores the configured one if `filter` is `None`.
 pub(crate) fn set_log_filter(agent: &Agent, filter: Option<&str>) -> Result<LogFilterSet, AgentError> {
     let node_id = agent.node_id();
-    let refused = |reason: String| {
-        let filter = filter.unwrap_or_default().chars().take(80).collect();
-        AgentError::BadLogFilter { filter, reason }
+    let refused = |refusal| match refusal {
+        FilterRefusal::Invalid(reason) => {
+            AgentError::BadLogFilter { filter: filter.unwrap_or_default().chars().take(80).collect(), reason }
+        }
+        FilterRefusal::Unchangeable(reason) => failed(node_id, "a change of the log filter", reason),
     };
     let (filter, before) = agent.host.set_log_filter(filter).map_err(refused)?;
     Ok(LogFilterSet { node_id, filter, before })

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aspen_access::AccessList;
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::printable;
-use aspen_cluster::agent::Host;
+use aspen_cluster::agent::{FilterRefusal, Host};
 use aspen_cluster::messages::ANSWER_MAX_BYTES;
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
@@ -82,11 +82,11 @@ impl Host for ProcessHost {
         self.logs.filter()
     }
 
-    fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String> {
+    fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), FilterRefusal> {
         let reason = |error| match error {
             // Return only the cause, because the caller's error message already quotes the filter.
-            TelemetryError::Filter { source, .. } => source.to_string(),
-            error => error.to_string(),
+            TelemetryError::Filter { source, .. } => FilterRefusal::Invalid(source.to_string()),
+            error => FilterRefusal::Unchangeable(error.to_string()),
         };
         let (filter, before) = self.logs.set_filter(filter).map_err(reason)?;
         tracing::info!("changed the log filter from '{before}' to '{filter}'");

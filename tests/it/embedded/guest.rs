@@ -192,5 +192,6 @@ async fn a_change_of_the_log_filter_is_refused_because_the_host_owns_logging() {
     let port = client_port(&node).await;
     let answer = bearer::post(port, "", "/nodes/1/log-filter", &json!({ "filter": "debug" }));
     assert!(answer.status >= 400 && answer.body.contains("the program that embeds"), "{answer:?}");
+    assert!(!answer.body.contains("invalid"), "{answer:?}");
     stop(&node).await;
 }

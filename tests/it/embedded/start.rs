@@ -57,7 +57,29 @@ async fn a_node_in_memory_serves_keys_watches_and_leases_until_it_is_stopped() {
     in_time(node.ended()).await.unwrap();
     assert_eq!(in_time(node.ready()).await.unwrap_err().kind(), ErrorKind::Stopped);
     assert_eq!(in_time(node.addresses()).await.unwrap_err().kind(), ErrorKind::Stopped);
-    assert!(node.client().put("key", "value").await.is_err());
+}
+
+#[tokio::test]
+async fn the_calls_locks_and_waiters_of_a_node_that_has_ended_fail_for_good() {
+    let node = serving(Builder::in_memory()).await;
+    let client = node.client().clone();
+    let held = client.lock("lock", 600).await.unwrap();
+    let waiter = tokio::spawn(async move { client.lock("lock", 600).await.map(drop) });
+    let client = node.client();
+    eventually("the waiter is in the queue", async || stored(client).await.len() == 2).await;
+    stop(&node).await;
+
+    let errors = [
+        in_time(waiter).await.unwrap().unwrap_err(),
+        in_time(held.lost()).await,
+        in_time(client.lock("other", 600)).await.map(drop).unwrap_err(),
+        client.get("key").await.unwrap_err(),
+        client.put("key", vec![7; 500_000]).await.unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(error.code(), "node_ended", "{error}");
+        assert!(!error.is_outage() && !error.is_outcome_unknown(), "{error}");
+    }
 }
 
 #[tokio::test]
