@@ -63,7 +63,8 @@ async fn a_node_in_memory_serves_keys_watches_and_leases_until_it_is_stopped() {
 async fn the_calls_locks_and_waiters_of_a_node_that_has_ended_fail_for_good() {
     let node = serving(Builder::in_memory()).await;
     let client = node.client().clone();
-    let held = client.lock("lock", 600).await.unwrap();
+    // The holder learns of the end at its next renewal.
+    let held = client.lock("lock", 30).await.unwrap();
     let waiter = tokio::spawn(async move { client.lock("lock", 600).await.map(drop) });
     let client = node.client();
     eventually("the waiter is in the queue", async || stored(client).await.len() == 2).await;
