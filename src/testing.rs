@@ -29,7 +29,8 @@ use futures::future::try_join_all;
 use crate::bootstrap::private_dir::{PrivateDir, RemoveOnDrop};
 use crate::bootstrap::{BootstrapHandle, Builder, Error, ErrorKind, Life};
 
-/// A cluster for one test. Its members have the IDs 1, 2, 3 and so on, and all of them vote.
+/// A cluster for one test. Its members have the IDs 1, 2, 3 and so on, and all of them vote. They have the
+/// `network_profile` `wan`, so a new election takes some seconds.
 ///
 /// Dropping the cluster stops its members, and removes their data.
 #[derive(Debug)]
@@ -176,6 +177,9 @@ fn declare(dir: &Arc<PrivateDir>, node_id: NodeId) -> Result<(Builder, Peer), Er
         .set("secret_key_file", key_file.display())
         .set("bootstrap", "static")
         .set("iroh_addr", "127.0.0.1:0")
+        // Unoptimized members that share a few cores with other tests answer slowly. With the timeouts of a
+        // local network, they would keep deposing their leaders.
+        .set("network_profile", "wan")
         .set("threads", 1);
     builder.within = Some(dir.clone());
     let info = NodeInfo { public_key, addresses: Vec::new(), relay_url: None, http_addr: None };
