@@ -29,7 +29,16 @@ ROOTS = [Path("src/legacy/lib.rs"), Path("src/lib.rs")]
 # The dependencies of that crate which are checked anyway, for PACKAGES. All others need a stand-in.
 DEPENDENCIES = ["aspen_client", "aspen_model", "bytes", "serde", "serde_json", "thiserror", "tokio", "tracing", "uuid"]
 STAND_INS = Path(__file__).resolve().with_name("stand_ins.rs")
-STAND_IN_NAMES = ["aspen_access", "aspen_node", "aspen_raft", "aspen_store", "aspen_transport", "iroh", "tempfile"]
+STAND_IN_NAMES = [
+    "aspen_access",
+    "aspen_node",
+    "aspen_raft",
+    "aspen_store",
+    "aspen_transport",
+    "futures",
+    "iroh",
+    "tempfile",
+]
 STAND_IN_DERIVES = STAND_INS.with_name("stand_in_derives.rs")
 
 

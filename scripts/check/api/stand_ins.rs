@@ -1,6 +1,6 @@
-//! Stands in for the server's crates, iroh and tempfile while rustdoc reads the crate `aspen`, because
-//! checking those takes minutes. rustdoc skips the bodies of functions, so it needs only the names that
-//! `aspen` imports, today and in each release.
+//! Stands in for the server's crates, futures, iroh and tempfile while rustdoc reads the crate `aspen`,
+//! because checking those takes minutes. rustdoc skips the bodies of functions, so it needs only the names
+//! that `aspen` imports, today and in each release.
 //!
 //! Each stand-in is `Send` and `Sync`, even if the real type is not. So the comparison misses that a public
 //! type has lost one of these traits through a field of such a type.
@@ -26,10 +26,20 @@ pub mod forward {
     pub struct ForwardError;
 }
 
+pub mod future {
+    pub fn try_join_all() {}
+}
+
 pub mod identity {}
 
 pub mod logging {
     pub struct LogControl;
+}
+
+pub mod offline {
+    pub mod migration {
+        pub struct MigrationError;
+    }
 }
 
 pub mod open_files {}
