@@ -35,26 +35,17 @@ let
   ];
   recipient = "age1y7qmav4e6vjltlpx7a3zaknddf24fd2ugt8tkqra6e38d25329uqsr8ynz";
 
+  siteKeys = {
+    berlin = keys.node1.public;
+    paris = keys.node2.public;
+    home = keys.node3.public;
+  };
   threeSites = {
-    imports = [ ../examples/three-sites.nix ];
-    services.aspen = {
-      secretKeyFile = "/etc/aspen-key";
-      peers = {
-        berlin = {
-          nodeId = 1;
-          publicKey = keys.node1.public;
-          addresses = [ "berlin.example.com:4601" ];
-        };
-        paris = {
-          nodeId = 2;
-          publicKey = keys.node2.public;
-        };
-        home = {
-          nodeId = 3;
-          publicKey = keys.node3.public;
-        };
-      };
-    };
+    imports = [
+      ../examples/three-sites.nix
+      ../examples/three-sites-tunnel.nix
+    ];
+    services.aspen.peers = lib.mapAttrs (_: key: { publicKey = lib.mkForce key; }) siteKeys;
   };
 
   systems = {
@@ -120,15 +111,28 @@ let
   };
   rome = template.nixosConfigurations.rome.config;
 
-  # The settings that the manual writes under systemd, where tests/e2e/hosts runs them.
-  recipeSettings = lib.pipe ../../docs/operating/secured-cluster.md [
-    builtins.readFile
-    (lib.splitString "aspen.toml <<END\n")
-    (parts: lib.elemAt parts 1)
-    (lib.splitString "END\n")
-    lib.head
-    fromTOML
-  ];
+  # The settings that a page of the manual writes under systemd, where tests/e2e/hosts runs them.
+  settingsIn =
+    page: variables:
+    lib.pipe page [
+      builtins.readFile
+      (lib.splitString "aspen.toml <<END\n")
+      (parts: lib.elemAt parts 1)
+      (lib.splitString "END\n")
+      lib.head
+      (lib.replaceStrings (lib.attrNames variables) (lib.attrValues variables))
+      fromTOML
+    ];
+  recipeSettings = settingsIn ../../docs/operating/secured-cluster.md { };
+  sitesSettings = settingsIn ../../docs/operating/three-sites.md (
+    lib.mapAttrs' (name: lib.nameValuePair "$(cat ${name}.pub)") siteKeys
+    // {
+      "$relay" = "http://berlin.example.com:4602";
+    }
+  );
+  # The module lists the peers by name.
+  withSitesSettings =
+    settings home // sitesSettings // { peers = lib.sortOn (peer: peer.name) sitesSettings.peers; };
   # The example has other host names, and opens no port without TLS.
   withRecipeSettings =
     settings secured
@@ -147,6 +151,17 @@ let
     boot.kernel.sysctl."net.core.wmem_max" = 1000000;
   };
   container = evaluate "paris" { boot.isContainer = true; };
+  warnsOfPlugin =
+    version: declarativePlugins:
+    lib.any (lib.hasInfix "grafanaPlugins.prometheus")
+      (evaluate "paris" {
+        services.aspen.monitoring.grafana.enable = true;
+        services.grafana = {
+          enable = true;
+          package = runCommand "grafana" { inherit version; } "mkdir $out";
+          inherit declarativePlugins;
+        };
+      }).warnings;
   expect = expr: expected: { inherit expr expected; };
   expectLines =
     system: unit: lines:
@@ -158,15 +173,27 @@ let
     ) (lib.attrValues systems ++ [ rome ])) [ ];
 
     "test: berlin serves the relay" = expect (settings berlin).serve_relay "[::]:4602";
-    "test: berlin opens the relay's port" = expect berlin.networking.firewall.allowedTCPPorts [ 4602 ];
-    "test: home opens no TCP port" = expect home.networking.firewall.allowedTCPPorts [ ];
-    "test: home uses the relay" = expect (settings home).iroh_relay "http://192.0.2.1:4602";
-    "test: all peers are at the relay" = expect (lib.catAttrs "relay_url" (settings home).peers) (
-      lib.replicate 3 "http://192.0.2.1:4602"
-    );
-    "test: a peer has a host name" = expect (lib.head (settings home).peers).addresses [
-      "berlin.example.com:4601"
+    "test: berlin opens the relay's port" = expect berlin.networking.firewall.allowedTCPPorts [
+      4600
+      4602
     ];
+    "test: home serves no relay" = expect home.networking.firewall.allowedTCPPorts [ 4600 ];
+    "test: home has the settings of the recipe" = expect withSitesSettings (settings home);
+    "test: the sites have no warnings" = expect (berlin.warnings ++ home.warnings) [ ];
+    "test: home is backed up" = expectLines home "aspen-backup.service" [
+      "LoadCredential=cluster-secret:/etc/aspen-cluster-secret"
+    ];
+    "test: home has a tunnel" = expectLines home "aspen-connect.service" [
+      ''Environment="CONNECT_LISTEN=127.0.0.1:2379"''
+      "LoadCredential=ticket:/etc/aspen-app-ticket"
+    ];
+
+    "test: a Grafana without its Prometheus plugin gets a warning" = expect [
+      (warnsOfPlugin "13.2.0" [ ])
+      (warnsOfPlugin "13.2.0" [ (runCommand "prometheus" { pname = "prometheus"; } "mkdir $out") ])
+      (warnsOfPlugin "13.2.0" null)
+      (warnsOfPlugin "13.1.0" [ ])
+    ] ([ true ] ++ lib.replicate 3 false);
 
     "test: the limits on UDP buffers are raised" = expect (udpLimits home) [
       7340032
@@ -245,5 +272,5 @@ runCommand "aspen-configurations" { } ''
   has named 'rollback_window_s="7d"'
   has named 'read_write=["/app/"'
   has berlin 'serve_relay="[::]:4602"'
-  has home 'iroh_relay="http://192.0.2.1:4602"'
+  has home 'iroh_relay="http://berlin.example.com:4602"'
 ''

@@ -35,6 +35,16 @@ let
     aspen-client-cert = prometheus.tls.clientCertFile;
   };
   credential = name: lib.mkIf (secrets ? ${name}) "/run/credentials/prometheus.service/${name}";
+
+  # From 13.2 on, this data source is a plugin, which Grafana does not download if its plugins are declared. The module
+  # cannot add it: declaring one plugin would take away all that were installed by hand.
+  lacksPrometheusPlugin =
+    let
+      inherit (config.services.grafana) declarativePlugins package;
+    in
+    declarativePlugins != null
+    && lib.versionAtLeast (lib.getVersion package) "13.2"
+    && !lib.any (plugin: plugin.pname or null == "prometheus") declarativePlugins;
 in
 {
   options.services.aspen.monitoring = {
@@ -148,6 +158,11 @@ in
           message = "services.aspen.monitoring.grafana needs a Grafana. Set services.grafana.enable = true.";
         }
       ];
+
+      warnings = lib.optional lacksPrometheusPlugin ''
+        services.aspen.monitoring.grafana needs the Prometheus data source, which Grafana 13.2 and later have only as a
+        plugin. Add pkgs.grafanaPlugins.prometheus to services.grafana.declarativePlugins.
+      '';
 
       services.grafana.provision = {
         enable = true;

@@ -308,7 +308,14 @@ lib.mapAttrs scenario {
   # Two of them have no network in common.
   relay = import ./relay.nix { inherit lib fleet mkMember; };
 
-  sites = import ./sites.nix { inherit lib keys mkKnown; };
+  sites = import ./sites.nix {
+    inherit
+      lib
+      keys
+      module
+      secret
+      ;
+  };
 
   k3s = import ./k3s.nix {
     inherit

@@ -1,9 +1,10 @@
-# The three sites of docs/operating/deploy.md. Network 1 stands for the internet, and berlin is on it. paris is on
-# network 2 and home on network 3, each behind a router that admits only replies.
+# The three sites of docs/operating/three-sites.md. Network 1 stands for the internet, and berlin is on it. paris is
+# on network 2 and home on network 3, each behind a router that admits only replies.
 {
   lib,
   keys,
-  mkKnown,
+  module,
+  secret,
 }:
 let
   addressOf = machine: machine.networking.primaryIPAddress;
@@ -13,26 +14,20 @@ let
     { nodes, ... }:
     {
       imports = [
-        (mkKnown key { })
+        module
+        secret
         ../examples/three-sites.nix
       ];
-      services.aspen = {
-        relay = lib.mkForce "http://${addressOf nodes.berlin}:4602";
-        peers = {
-          berlin = {
-            nodeId = 1;
-            publicKey = keys.node1.public;
-            addresses = [ "${addressOf nodes.berlin}:4601" ];
-          };
-          paris = {
-            nodeId = 2;
-            publicKey = keys.node2.public;
-          };
-          home = {
-            nodeId = 3;
-            publicKey = keys.node3.public;
-          };
-        };
+      environment.etc."aspen-key".text = keys.${key}.secret;
+      services.aspen.peers = {
+        berlin.publicKey = lib.mkForce keys.node1.public;
+        paris.publicKey = lib.mkForce keys.node2.public;
+        home.publicKey = lib.mkForce keys.node3.public;
+      };
+      networking.hosts = {
+        ${addressOf nodes.berlin} = [ "berlin.example.com" ];
+        ${addressOf nodes.router2} = [ "paris.example.com" ];
+        ${addressOf nodes.router3} = [ "home.example.com" ];
       };
     };
 

@@ -71,6 +71,17 @@ class Driver(ABC):
         file.write_bytes(content.encode() if isinstance(content, str) else content)
         file.chmod(mode)
 
+    def replace_file(self, path: str, content: str) -> None:
+        """Replaces a file in one step, whether the container runs or not."""
+        if self.process is None:
+            self.write_file(path, content)
+            return
+        file = self.root / path.lstrip("/")
+        draft = file.with_suffix(".draft")
+        draft.write_text(content)
+        draft.chmod(0o644)
+        draft.replace(file)
+
     def link_file(self, path: str, target: str) -> None:
         """Puts a symbolic link on the disk of a host that does not run."""
         assert self.process is None, f"{self.name} runs"

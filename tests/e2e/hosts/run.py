@@ -16,6 +16,7 @@ from pathlib import Path
 
 import certificates
 import guest_check
+import homes
 import jobs
 import procedures
 import programs
@@ -39,7 +40,10 @@ UNTIDY = "untidy"
 SECURED = {scenario.__name__: scenario for scenario in (jobs, procedures, rotation, certificates, programs)}
 CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY, *SECURED)
 HOSTS = SCENARIOS | {GUEST_CHECK: guest_check.hosts, UNTIDY: untidy.hosts}
-HOSTS |= {name: scenario.hosts for name, scenario in SECURED.items()}
+# tests/e2e/sites/run.sh runs this one, so here it runs only by name.
+HOMES = "homes"
+RECIPES = SECURED | {HOMES: homes}
+HOSTS |= {name: scenario.hosts for name, scenario in RECIPES.items()}
 
 
 @dataclass
@@ -109,8 +113,8 @@ def play(scenario: str, kind: type[Driver], debian: Path, package: Path, scratch
             elif scenario == UNTIDY:
                 run_script("cluster", machines)
                 untidy.check(machines)
-            elif scenario in SECURED:
-                SECURED[scenario].check(machines)
+            elif scenario in RECIPES:
+                RECIPES[scenario].check(machines)
             else:
                 run_script(scenario, machines)
         except Exception as failure:
@@ -153,7 +157,8 @@ def main() -> int:
     parser.add_argument("--probe", action="store_true", help="boot one host, and run no scenario")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(HOSTS)}; all if none")
     arguments = parser.parse_args()
-    kind, known = (Guest, GUEST_SCENARIOS) if arguments.vm else (Machine, CONTAINER_SCENARIOS)
+    kind, usual = (Guest, GUEST_SCENARIOS) if arguments.vm else (Machine, CONTAINER_SCENARIOS)
+    known = usual if arguments.vm else (*usual, HOMES)
     unknown = [name for name in arguments.scenarios if name not in known]
     if unknown:
         parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(known)}")
@@ -166,7 +171,7 @@ def main() -> int:
     results = []
     with tempfile.TemporaryDirectory(prefix="package-", dir=arguments.scratch) as package:
         place(Path(package), arguments.binaries, arguments.units)
-        for scenario in arguments.scenarios or known:
+        for scenario in arguments.scenarios or usual:
             results.append(play(scenario, kind, arguments.debian, Path(package), arguments.scratch, arguments.logs))
     print(f"\n{'SCENARIO':<12} {'SECONDS':>8}  RESULT")
     for result in results:

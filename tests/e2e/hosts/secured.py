@@ -44,21 +44,31 @@ class FreshHost(Host):
         return {"/etc/nftables.conf": FIREWALL % self.open_ports} | self.files
 
 
-def fresh_hosts(names: tuple[str, ...], more_ports: tuple[int, ...] = ()) -> dict[str, Host]:
-    """Hosts that know each other's names, and open the ports of the recipe's table and these TCP ports."""
-    ports = re.findall(r"^\| (UDP|TCP) (\d+) \|", (DOCS / RECIPE).read_text(), re.MULTILINE)
+def open_ports(page: str, more_ports: tuple[int, ...] = ()) -> str:
+    """The firewall's rules for the ports of a recipe's table, for SSH, and for these TCP ports."""
+    ports = re.findall(r"^\| (UDP|TCP) (\d+) \|", (DOCS / page).read_text(), re.MULTILINE)
     ports += [("TCP", port) for port in (SSH_PORT, *more_ports)]
-    rules = "; ".join(f"{protocol.lower()} dport {port} accept" for protocol, port in ports)
-    numbers = {name: number for number, name in enumerate(names, 1)}
-    files: dict[str, str | bytes] = {
-        "/etc/hosts": "127.0.0.1 localhost\n" + "".join(f"{address(1, numbers[name])} {name}\n" for name in names),
+    return "; ".join(f"{protocol.lower()} dport {port} accept" for protocol, port in ports)
+
+
+def fresh_files(name: str, etc_hosts: str) -> dict[str, str | bytes]:
+    return {
+        "/etc/hostname": f"{name}\n",
+        "/etc/hosts": etc_hosts,
         # The default key exchange takes much CPU time.
         "/etc/ssh/ssh_config.d/test.conf": "StrictHostKeyChecking accept-new\nKexAlgorithms curve25519-sha256\n",
         "/etc/apt/apt.conf.d/answer": 'APT::Get::Assume-Yes "true";\n',
         "/etc/systemd/system/aspen.service.d/test.conf": DROP_IN,
     }
+
+
+def fresh_hosts(names: tuple[str, ...], more_ports: tuple[int, ...] = ()) -> dict[str, Host]:
+    """Hosts that know each other's names, and open the ports of the recipe's table and these TCP ports."""
+    numbers = {name: number for number, name in enumerate(names, 1)}
+    etc_hosts = "127.0.0.1 localhost\n" + "".join(f"{address(1, numbers[name])} {name}\n" for name in names)
+    rules = open_ports(RECIPE, more_ports)
     return {
-        name: FreshHost(number, {}, starts=False, open_ports=rules, files=files | {"/etc/hostname": f"{name}\n"})
+        name: FreshHost(number, {}, starts=False, open_ports=rules, files=fresh_files(name, etc_hosts))
         for name, number in numbers.items()
     }
 

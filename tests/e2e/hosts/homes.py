@@ -1,0 +1,209 @@
+"""The scenario `homes`: the cluster of docs/operating/three-sites.md, set up by that page's commands.
+
+Routers reconnect and sites fail, while a program at each site writes through its tunnel. Both homes use the same
+private range, and their routers keep a socket's port. The file /etc/hosts stands for dynamic DNS.
+
+    berlin 203.0.113.1 -+- nat-paris --- paris 192.168.1.20
+                        +- nat-home ---- home  192.168.1.30
+    desk   203.0.113.2 -+
+"""
+
+import base64
+import itertools
+import json
+import os
+import statistics
+import time
+
+from driver import Driver, subtest
+from host import wait_for
+from machines import FIREWALL, IROH_PORT, ROUTER, Host
+from manual import blocks, fill_in
+from secured import DESK, ETCDCTL_TIMEOUTS, SECRETS, SSH_PORT, WAIT_S, FreshHost, boot, fresh_files, open_ports, run_in
+from tunnel_writer import PREFIX, TunnelWriter
+
+RECIPE = "operating/three-sites.md"
+BERLIN, PARIS, HOME = SITES = ("berlin", "paris", "home")
+HOMES = (PARIS, HOME)
+PUBLIC = {BERLIN: "203.0.113.1", DESK: "203.0.113.2", PARIS: "203.0.113.3", HOME: "203.0.113.4"}
+PRIVATE = {PARIS: "192.168.1.20", HOME: "192.168.1.30"}
+GATEWAY = "192.168.1.1"
+RECONNECTS_COUNT = int(os.environ.get("ASPEN_RECONNECTS", "100"))
+# How often each home reconnects while another site is down.
+REPEATS_COUNT = 2
+# What the recipe promises after a DNS update. The other events take less.
+PAUSE_MAX_S = 30
+
+
+def interface(name: str, address: str, more: str = "") -> dict[str, str | bytes]:
+    """Settings for systemd-networkd, which come before those that every host gets."""
+    text = f"[Match]\nName={name}\n[Network]\nAddress={address}/24\nLinkLocalAddressing=no\n{more}"
+    return {f"/etc/systemd/network/05-{name}.network": text}
+
+
+def names(addresses: dict[str, str]) -> str:
+    return "127.0.0.1 localhost\n" + "".join(f"{ip} {name}.example.com {name}\n" for name, ip in addresses.items())
+
+
+def forwarding(home: str, protocol: str, port: int) -> str:
+    """A router's rules that forward one port to its machine."""
+    match = f'iifname "eth1" {protocol} dport {port}'
+    return f"""\
+add chain ip router prerouting {{ type nat hook prerouting priority -100; }}
+add rule ip router prerouting {match} dnat to {PRIVATE[home]}
+insert rule ip router forward {match} accept
+"""
+
+
+def hosts() -> dict[str, Host]:
+    def machine(name: str, vlan: int, network: dict[str, str | bytes]) -> Host:
+        files = fresh_files(name, names(PUBLIC)) | network
+        return FreshHost(1, {}, vlans=(vlan,), starts=False, open_ports=open_ports(RECIPE), files=files)
+
+    found = {name: machine(name, 1, interface("eth1", PUBLIC[name])) for name in (BERLIN, DESK)}
+    for vlan, home in enumerate(HOMES, 2):
+        found[home] = machine(home, vlan, interface("eth1", PRIVATE[home], f"Gateway={GATEWAY}\n"))
+        files = interface("eth1", PUBLIC[home]) | interface("eth2", GATEWAY)
+        files["/etc/nftables.conf"] = FIREWALL % "" + ROUTER + forwarding(home, "tcp", SSH_PORT)
+        files["/etc/sysctl.d/router.conf"] = "net.ipv4.ip_forward = 1\n"
+        found[f"nat-{home}"] = FreshHost(1, {}, vlans=(1, vlan), starts=False, files=files)
+    return found
+
+
+class Sites:
+    def __init__(self, machines: dict[str, Driver]):
+        self.machines = {name: machines[name] for name in PUBLIC}
+        self.routers = {home: machines[f"nat-{home}"] for home in HOMES}
+        self.addresses = dict(PUBLIC)
+        self.free_addresses = itertools.cycle(f"203.0.113.{number}" for number in range(10, 255))
+        self.writers: list[TunnelWriter] = []
+        # The seconds without writes after each event, at the site that waited longest.
+        self.pauses: list[tuple[str, float]] = []
+        for router in self.routers.values():
+            router.start()
+            # It would bring the first address back.
+            router.succeed("systemctl stop systemd-networkd.socket systemd-networkd")
+        boot(self.machines)
+
+    def at_desk(self, commands: str) -> str:
+        return run_in(self.machines[DESK], SECRETS, commands)
+
+    def start_writer(self, name: str) -> None:
+        self.writers.append(TunnelWriter(self.machines[name], f"{name}-{len(self.writers)}"))
+
+    def measure(self, event: str) -> float:
+        """Waits until each running site has had a write acknowledged that it began after this call."""
+        began, running = time.monotonic(), [writer for writer in self.writers if writer.is_alive()]
+        assert len(running) >= len(SITES) - 1, "a writer has ended"
+        pauses = {}
+        for writer in running:
+            acknowledged = wait_for(f"a write of {writer.name}", lambda w=writer: w.first_after(began), WAIT_S)
+            pauses[writer.machine.name] = acknowledged - began
+        print(f"{'':17}{event}: " + ", ".join(f"{name} {pauses[name]:.1f} s" for name in sorted(pauses)), flush=True)
+        self.pauses.append((event, max(pauses.values())))
+        return max(pauses.values())
+
+    def reconnect(self, home: str, event: str) -> float:
+        """Gives a router a new address, which also ends its NAT mappings, and then updates its name."""
+        address = self.addresses[home] = next(self.free_addresses)
+        self.routers[home].succeed(f"ip address flush dev eth1; ip address add {address}/24 dev eth1")
+        for machine in self.machines.values():
+            machine.replace_file("/etc/hosts", names(self.addresses))
+        return self.measure(event)
+
+    def await_health(self) -> None:
+        for name in SITES:
+            self.machines[name].wait_until_succeeds("aspen wait-ready && aspen doctor", WAIT_S)
+
+
+def set_up(sites: Sites) -> None:
+    secrets, settings, start = blocks(RECIPE, "Set up the members", "sh")
+    with subtest("the recipe sets up three members, once a typo is corrected and its steps are repeated"):
+        mistyped = fill_in(settings, "relay=http://berlin.", "relay=http://brelin.")
+        sites.at_desk(secrets + mistyped + fill_in(start, "ssh root@berlin aspen wait-ready", ""))
+        secret = sites.at_desk("cat cluster-secret")
+        sites.at_desk(secrets + settings + start)
+        assert sites.at_desk("cat cluster-secret") == secret
+    with subtest("it admits a program at each site"):
+        sites.at_desk("".join(blocks(RECIPE, "Admit a program", "sh")))
+        assert sites.machines[BERLIN].succeed("aspen get /app/greeting") == "hello"
+        assert "permission denied" in sites.machines[HOME].fail(ETCDCTL_TIMEOUTS + "etcdctl put /other value 2>&1")
+    with subtest("its checks pass"):
+        doctor, backup = blocks(RECIPE, "Check the cluster", "sh")[0].splitlines()
+        sites.machines[DESK].wait_until_succeeds(f"{doctor} | grep 'survives the loss of any one'", WAIT_S)
+        assert ".backup" in sites.at_desk(backup)
+    for name in SITES:
+        sites.start_writer(name)
+
+
+def reconnect_daily(sites: Sites) -> None:
+    with subtest(f"writes resume after each of {RECONNECTS_COUNT} reconnects"):
+        homes = itertools.islice(itertools.cycle(HOMES), RECONNECTS_COUNT)
+        pauses = [sites.reconnect(home, f"reconnect {number} at {home}") for number, home in enumerate(homes, 1)]
+        print(f"{'':17}the median is {statistics.median(pauses):.1f} s, and the longest {max(pauses):.1f} s")
+
+
+def lose_site(sites: Sites, lost: str) -> None:
+    with subtest(f"writes resume without {lost}, also after reconnects"):
+        sites.await_health()
+        sites.machines[lost].crash()
+        for writer in sites.writers:
+            if writer.machine.name == lost:
+                writer.stop()
+        sites.measure(f"{lost} loses power")
+        for home in [home for home in HOMES if home != lost] * REPEATS_COUNT:
+            sites.reconnect(home, f"reconnect at {home} without {lost}")
+    with subtest(f"{lost} returns, and its program writes again"):
+        sites.machines[lost].start()
+        sites.start_writer(lost)
+        sites.measure(f"{lost} has booted")
+
+
+def lose_members(sites: Sites) -> None:
+    for name in (*HOMES, BERLIN):
+        with subtest(f"all programs go on without the member on {name}"):
+            sites.await_health()
+            if name == BERLIN:
+                # The relay fails with that member, so the recipe demands a forwarded port for this case.
+                sites.routers[PARIS].succeed(f"nft --file - <<END\n{forwarding(PARIS, 'udp', IROH_PORT)}END")
+            sites.machines[name].succeed("systemctl kill --signal KILL aspen; systemctl stop aspen")
+            sites.measure(f"the member on {name} is killed")
+            sites.machines[name].succeed("systemctl start aspen")
+
+
+def stored(member: Driver) -> dict[str, int]:
+    """The writers' keys on a member, each with its revision."""
+    login = '--endpoints https://127.0.0.1:4600 --cacert /root/ca.pem --user "root:$(aspen token)"'
+    listed = member.succeed(f"{ETCDCTL_TIMEOUTS}aspen ca >/root/ca.pem; etcdctl {login} -w json get --prefix {PREFIX}")
+    return {base64.b64decode(entry["key"]).decode(): entry["mod_revision"] for entry in json.loads(listed)["kvs"]}
+
+
+def compare(sites: Sites) -> None:
+    with subtest("each member has every acknowledged write at its revision, and none that was never sent"):
+        sites.await_health()
+        for writer in sites.writers:
+            writer.stop()
+        acknowledged = {write.key: write.revision for writer in sites.writers for write in writer.acknowledged}
+        sent = {key for writer in sites.writers for key in writer.sent}
+        for name in SITES:
+            found = stored(sites.machines[name])
+            assert not (lost := acknowledged.items() - found.items()), f"{name} lacks {sorted(lost)}"
+            assert not (invented := found.keys() - sent), f"{name} has {sorted(invented)}"
+        print(f"{'':17}{len(acknowledged)} of {len(sent)} writes were acknowledged")
+    with subtest(f"no event stopped the writes for more than {PAUSE_MAX_S} s"):
+        slow = [f"{event}: {pause_s:.1f} s" for event, pause_s in sites.pauses if pause_s > PAUSE_MAX_S]
+        assert not slow, "; ".join(slow)
+
+
+def check(machines: dict[str, Driver]) -> None:
+    sites = Sites(machines)
+    try:
+        set_up(sites)
+        reconnect_daily(sites)
+        for name in SITES:
+            lose_site(sites, name)
+        lose_members(sites)
+        compare(sites)
+    finally:
+        for writer in sites.writers:
+            writer.stop()
