@@ -9,6 +9,12 @@
 let
   features = "--workspace --features=${lib.concatStringsSep "," own.aspen-node.features}";
 
+  # The code is free of warnings with the Rust that Cargo.toml names. A newer one, from another nixpkgs, adds lints.
+  isRustNewer = lib.versionOlder (lib.importTOML ../../Cargo.toml).workspace.package.rust-version (
+    lib.versions.majorMinor pkgs.rustc.version
+  );
+  denyWarnings = lib.optionalString (!isRustNewer) "--deny warnings";
+
   withRoot = pkgs.callPackage ./with-root.nix { };
 
   # A build of the package in which cargo does something else.
@@ -102,8 +108,8 @@ let
     simulation = pkgs.callPackage ./simulation.nix { };
 
     lints = cargo "lints" [ pkgs.clippy ] ''
-      cargo clippy --offline ${features} --all-targets -- --deny warnings
-      RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps
+      cargo clippy --offline ${features} --all-targets -- ${denyWarnings}
+      RUSTDOCFLAGS='${denyWarnings}' cargo doc --offline ${features} --no-deps
     '';
     fmt = cargo "fmt" [ pkgs.rustfmt ] ''
       cargo fmt --check

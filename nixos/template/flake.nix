@@ -1,9 +1,11 @@
 {
   description = "Three machines that form an Aspen cluster";
 
-  inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.05";
+  inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.11";
   # Replace this with the location of Aspen's repository.
   inputs.aspen.url = "git+https://git.example.com/aspen";
+  # Aspen is then built with the machines' own libraries, and gets their security updates.
+  inputs.aspen.inputs.nixpkgs.follows = "nixpkgs";
 
   outputs =
     { nixpkgs, aspen, ... }:

@@ -1,18 +1,27 @@
 # What the scenarios share. It is put in front of each of them, on NixOS and elsewhere. Scenarios know their
-# machines by name, and use start_all and subtest, and of a machine succeed, fail, wait_until_succeeds,
+# machines by name, and use start_all and subtest, and of a machine execute, succeed, fail, wait_until_succeeds,
 # wait_for_unit, systemctl, block, unblock, crash and start. On a machine they use systemctl, aspen,
 # journalctl, and what every system has.
 #
 # Commands run with pipefail, so `grep -q` would fail them by closing its pipe early.
 import json
+import time
 from typing import Any
 
 # Seconds in which a cluster has a leader again, with much to spare for slow machines.
 PATIENCE = 120
+RETRY_PAUSE_S = 0.5
 
 
 def wait(machine, command):
-    return machine.wait_until_succeeds(command, timeout=PATIENCE)
+    # The driver's own wait takes its timeout as a number in NixOS 26.05, and as a timedelta from 26.11 on.
+    until = time.monotonic() + PATIENCE
+    while time.monotonic() < until:
+        status, output = machine.execute(command)
+        if status == 0:
+            return output
+        time.sleep(RETRY_PAUSE_S)
+    return machine.succeed(command)
 
 
 def put(machine, key, value):

@@ -7,5 +7,5 @@
     fsType = "ext4";
   };
   services.openssh.enable = true;
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }
