@@ -89,18 +89,23 @@ def log_in(cluster: SecuredCluster) -> None:
         cluster.members[0].fail(nobody + "cat /etc/credstore/aspen.cluster-secret", nobody + "aspen token")
 
 
-def open_console(cluster: SecuredCluster) -> None:
-    with subtest("the console is reached without the CA, and still demands a token"), writing(cluster, "console"):
-        on_member, forward = blocks("console.md", "On a secured cluster", "sh")
-        token = run_in(cluster.members[0], "/root", on_member).split()[-1]
-        cluster.start_at_desk("forward", f"exec {forward}")
-        url = "http://127.0.0.1:4680"
-        cluster.await_at_desk("forward", f"curl -fsSL -H 'accept: text/html' {url}/ | grep -i '<html'")
-        audit = f"curl -s -o /dev/null -w '%{{http_code}}' -H 'origin: {url}' {url}/audit"
-        assert cluster.at_desk(audit) == "401"
-        assert cluster.at_desk(f"{audit} --oauth2-bearer {token}") == "200"
-        assert "4680" not in cluster.at_desk(cluster.login() + "etcdctl member list")
-        cluster.desk.succeed("systemctl stop forward")
+def use_laptop(cluster: SecuredCluster) -> None:
+    with subtest("the desk administers the cluster through a context"):
+        cluster.at_desk(blocks(RECIPE, "Set up your laptop", "sh")[0])
+        assert "admin" in cluster.desk.succeed("aspen client list")
+    with subtest("it serves the console to its own user, without the CA or a login"):
+        cluster.start_at_desk("console", "exec aspen ui --serve --no-open >console.url")
+        cluster.await_at_desk("console", "grep http console.url")
+        url = re.search(r"http://[\d.:]+", cluster.at_desk("cat console.url"))[0]
+        assert "<html" in cluster.at_desk(f"curl -fsSL -H 'accept: text/html' {url}/").lower()
+        audit = f"curl -fsS -H 'origin: {url}' {url}/audit"
+        assert "admin" in cluster.at_desk(audit)
+        cluster.desk.fail(f"runuser -u nobody -- {audit}")
+        cluster.desk.succeed("systemctl stop console")
+    with subtest("it fetches a member's backups, and takes a new one"):
+        cluster.at_desk(blocks(RECIPE, "Fetch a backup", "sh")[0])
+        cluster.at_desk("aspen backup --check aspen-*.backup; aspen backup --check today.aspen")
+    cluster.desk.succeed("aspen context use none")
 
 
 def restart_and_upgrade(cluster: SecuredCluster) -> None:
@@ -175,8 +180,15 @@ def keep_chain(cluster: SecuredCluster) -> None:
 
 def replace_machine(cluster: SecuredCluster) -> None:
     with subtest("a new machine replaces a dead one, and no write fails"), writing(cluster, "replace"):
-        cluster.members[-1].crash()
+        removed = cluster.members[-1]
+        removed.crash()
         cluster.replace_last()
+    with subtest("the removed machine returns, and is retired"):
+        removed.start()
+        run_in(removed, "/root", blocks("operating/membership.md", "Retire a removed machine", "sh")[0])
+        assert removed.succeed("find /etc/credstore /var/lib/private/aspen -type f") == ""
+        removed.fail("systemctl is-active aspen", "systemctl is-enabled aspen", "test -e /var/lib/aspen-backup")
+        removed.crash()
 
 
 def recover(cluster: SecuredCluster) -> None:
@@ -253,7 +265,7 @@ def check(machines: dict[str, Driver]) -> None:
     undo(cluster)
     log_in(cluster)
     restart_and_upgrade(cluster)
-    open_console(cluster)
+    use_laptop(cluster)
     monitor(cluster)
     back_up(cluster)
     keep_chain(cluster)

@@ -3,7 +3,7 @@
 from certificates import use_own_ca
 from driver import Driver, subtest
 from machines import Host
-from manual import blocks
+from manual import blocks, fill_in
 from secured import DESK, MEMBERS, RECIPE, SPARE, WAIT_S, SecuredCluster, await_chain, fresh_hosts, restart, write
 from writers import await_more, retrying, writing
 
@@ -19,6 +19,22 @@ ENCRYPT = f"{RANDOM} | systemd-creds encrypt --with-key=host --name=aspen.passwo
 
 def hosts() -> dict[str, Host]:
     return fresh_hosts((*MEMBERS, SPARE, DESK))
+
+
+class MistakenCluster(SecuredCluster):
+    """The secured cluster of an operator who has made mistakes first, and then repeats the recipe."""
+
+    def create(self) -> None:
+        with subtest("one machine runs as a single node, and all start with a typo in the list"):
+            self.members[0].succeed(blocks("install.md", "Debian and Ubuntu", "sh")[-1])
+            settings, start = blocks(RECIPE, "Set up the members", "sh")
+            first_loop = start.partition("done\n")
+            self.at_desk(fill_in(settings, '"paris"', '"parsi"') + "".join(first_loop[:2]))
+            secret = self.at_desk("cat cluster-secret")
+        super().create()
+        assert self.at_desk("cat cluster-secret") == secret, "repeating the first step has replaced the secret"
+        for member in self.members:
+            member.succeed("""grep -x 'bootstrap = "manual"' /etc/aspen/aspen.toml""")
 
 
 def reloads(member: Driver, source: str) -> bool:
@@ -82,7 +98,8 @@ def change_secret(cluster: SecuredCluster) -> None:
     prepare, add, swap, drop = blocks(RECIPE, "Change the secret", "sh")
     make, _, define = prepare.partition("\n")
     old_token = note_secrets(cluster)
-    cluster.at_desk(make)
+    # A password manager returns a secret without its line end.
+    cluster.at_desk(f"{make}\ntruncate --size -1 cluster-secret new-secret")
     with subtest("adding a second secret fails no write"), writing(cluster, "add"):
         cluster.at_desk(define + add)
         cluster.await_members()
@@ -98,17 +115,17 @@ def change_secret(cluster: SecuredCluster) -> None:
 
 
 def survive_theft(cluster: SecuredCluster) -> None:
-    replace, revoke = blocks(RECIPE, "After a theft", "sh")
+    replace, survey, rotate = blocks(RECIPE, "After a theft", "sh")
     *kept, stolen = cluster.members
     old_token = note_secrets(cluster)
     with subtest("the steps after a theft lose no write, while the stolen machine runs"), retrying(cluster, "theft"):
         await_more(cluster, "theft", "written")
-        cluster.at_desk(blocks(RECIPE, "Change the secret", "sh")[0] + replace)
-        cluster.at_desk(revoke)
-        cluster.admit_program()
+        cluster.at_desk(blocks(RECIPE, "Change the secret", "sh")[0] + replace + survey)
+        cluster.at_desk(rotate)
     with subtest("its secrets are useless, and it cannot join again with a new key"):
         assert_replaced(cluster, kept, old_token)
         assert cluster.status_with(kept[0].name, "app/ca.pem", "$(cat old/token)") == "401"
+        assert "permission denied" in cluster.at_desk(cluster.login() + "! etcdctl put /other value 2>&1")
         assert cluster.status_with(stolen.name, "app/ca.pem", old_token) == "000"
         stolen.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*", "systemctl start aspen")
         stolen.wait_until_succeeds("systemctl show -P StatusText aspen | grep secret", WAIT_S)
@@ -120,7 +137,7 @@ def survive_theft(cluster: SecuredCluster) -> None:
 
 
 def check(machines: dict[str, Driver]) -> None:
-    cluster = SecuredCluster(machines)
+    cluster = MistakenCluster(machines)
     cluster.members[0].succeed("systemctl start aspen-backup-follow")
     check_reloads(cluster)
     change_secret(cluster)
