@@ -173,7 +173,9 @@ pub(crate) fn notify(state: &Arc<WatchedState>) {
         loop {
             match state.deliver_next() {
                 Ok(true) => continue,
-                Ok(false) => state.is_delivering.store(false, Ordering::Release),
+                // A plain store could be reordered after the load of the revision below. The swap acquires
+                // the revision of every write that has found the flag set.
+                Ok(false) => _ = state.is_delivering.swap(false, Ordering::AcqRel),
                 // The failed read has already raised the alarm that makes the node exit.
                 Err(_) => return,
             }
