@@ -12,6 +12,7 @@
 //! - Any number of instances of the command can write to one directory. None waits for another, and none
 //!   holds a lock.
 
+mod authors;
 mod base;
 mod clock;
 mod draft;
@@ -23,6 +24,7 @@ mod scrub;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod visibility;
 mod writer;
 
 use std::hash::{BuildHasher, RandomState};
@@ -113,8 +115,11 @@ async fn follow(
             if let Err(error) = Box::pin(expiry::apply(job, id, end.get())).await {
                 job.warn_of(&StorageError::Retention(Box::new(error)).into());
             }
+            // The deletions may have hidden the chain.
+            let pause = Box::pin(visibility::check(job, id)).await;
             tokio::select! {
                 () = due => {}
+                never = Box::pin(visibility::keep_checking(job, id, pause)) => match never {},
                 _ = demand.recv() => job.wants_new_chain.set(true),
             }
             renew(job, id, upload).await
@@ -156,7 +161,7 @@ fn age(clock: Clock, time_ms: u64) -> Duration {
 async fn report_break(job: &Job<'_>, id: ChainId, clock: Clock, (reason, last): scrub::Break) {
     job.announce_end(id, last.unwrap_or(id.base), &reason);
     job.note("the newest changes cannot be restored until another chain has started");
-    job.settings.client.report_backup_chain(age(clock, last.unwrap_or_default().time_ms)).await.ok();
+    job.report(age(clock, last.unwrap_or_default().time_ms)).await;
 }
 
 fn jitter(period: Duration) -> Duration {

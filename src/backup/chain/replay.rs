@@ -4,7 +4,8 @@
 //!
 //! - A file is used only if earlier intact files reach its start position.
 //! - Overlapping files must have the same changes up to the target. Otherwise the replay fails, and reports
-//!   the start of the overlap as the last position that can be restored.
+//!   the start of the overlap as the last position that can be restored. Authors are not compared, because a
+//!   writer of an earlier release stores none.
 //! - A missing or corrupt file is skipped only if other files have all of its changes up to the target.
 
 use std::collections::BTreeMap;
@@ -35,6 +36,8 @@ pub struct Change<'c> {
     pub number: u64,
     /// When the change was written. It is `None` if the change file does not record the times of its changes.
     pub time_ms: Option<u64>,
+    /// The revision's author, as [`aspen_model::Author::from_bytes`] reads it. It is empty if the file has none.
+    pub author: &'c [u8],
     pub key: &'c [u8],
     /// The new row, or `None` for a delete.
     pub put: Option<BackupRow<'c>>,
@@ -144,6 +147,7 @@ impl Replay {
         let mut at = self.at;
         let mut digests = Digests::new();
         let mut number = 0;
+        let mut author = Vec::new();
         while let Some(row) = reader.next_row().map_err(|error| change_error(path, error))? {
             let (key, put) = match row {
                 ChangeRow::End(to) if to != file.to => return Err(misnamed(path)),
@@ -152,6 +156,7 @@ impl Replay {
                         number = 0;
                     }
                     current = position;
+                    author.clear();
                     if self.stop.includes(position) {
                         at = at.join(position);
                     } else if position.revision <= self.stop.revision {
@@ -160,6 +165,10 @@ impl Replay {
                         // times.
                         at.revision = at.revision.max(position.revision);
                     }
+                    continue;
+                }
+                ChangeRow::Author(stored) => {
+                    author.extend_from_slice(stored);
                     continue;
                 }
                 ChangeRow::Catalog(_) => continue,
@@ -174,7 +183,7 @@ impl Replay {
             if current.revision > self.at.revision && current.revision <= self.stop.revision {
                 self.begun = self.begun.max(current.revision);
                 let time_ms = (file.mark.kind() == Kind::Timed).then_some(current.time_ms);
-                apply(Change { revision: current.revision, number, time_ms, key, put })?;
+                apply(Change { revision: current.revision, number, time_ms, author: &author, key, put })?;
             }
         }
         if let Some(revision) = self.disagreement(file, &digests).filter(|revision| *revision <= at.revision)

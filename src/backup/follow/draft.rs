@@ -7,6 +7,7 @@ use aspen_model::{Event, EventType};
 use aspen_store::copies::backup::{BackupRow, ChainId, ChangeWriter, Position};
 use bytes::Bytes;
 
+use super::authors::Authors;
 use super::feed::Pending;
 use super::poll::Catalog;
 use crate::chain::ChangeFile;
@@ -63,11 +64,22 @@ impl Draft {
     pub(super) fn encode(
         &self,
         pending: &VecDeque<Pending>,
+        authors: &Authors,
         recipients: &Recipients,
     ) -> io::Result<(ChangeFile, Bytes)> {
-        let mut writer = ChangeWriter::begin(Vec::new(), self.chain, self.from)?;
-        for (Pending { changes, .. }, &time_ms) in pending.iter().zip(&self.times_ms) {
+        let revisions = || pending.iter().zip(&self.times_ms);
+        // Only a cluster at version 6 names authors. Until then, all files keep the format that an earlier
+        // release reads after a downgrade.
+        let mut writer = if revisions().any(|(it, _)| authors.of(it.changes.revision).is_some()) {
+            ChangeWriter::begin_with_authors(Vec::new(), self.chain, self.from)?
+        } else {
+            ChangeWriter::begin(Vec::new(), self.chain, self.from)?
+        };
+        for (Pending { changes, .. }, &time_ms) in revisions() {
             writer.revision(Position { revision: changes.revision, time_ms })?;
+            if let Some(author) = authors.of(changes.revision) {
+                writer.author(&author.to_bytes())?;
+            }
             changes.events.iter().try_for_each(|event| add(&mut writer, event))?;
         }
         let to = writer.finish(self.to, self.catalog.as_ref().map(|(_, catalog)| &**catalog))?;
@@ -90,8 +102,11 @@ impl Draft {
 /// Encodes the seal: a file without changes, whose name has the size and the checksum of the chain's full
 /// backup.
 pub(super) fn seal(chain: ChainId, base: Sum, recipients: &Recipients) -> io::Result<(ChangeFile, Bytes)> {
-    let (file, content) =
-        Draft::between(chain, chain.base, chain.base).encode(&VecDeque::new(), recipients)?;
+    let (file, content) = Draft::between(chain, chain.base, chain.base).encode(
+        &VecDeque::new(),
+        &Authors::default(),
+        recipients,
+    )?;
     Ok((ChangeFile { mark: Mark::seal(base, recipients.digest()), ..file }, content))
 }
 

@@ -88,6 +88,8 @@ pub(super) struct Job<'j> {
     poller: Poller,
     clock: Cell<Option<Clock>>,
     pub(super) has_stored: Cell<bool>,
+    /// Whether the last search of the directory missed the chain that was being written.
+    pub(super) is_hidden: Cell<bool>,
     /// When the last full backup began, and how long after that the next one may begin.
     last_full: Cell<(Instant, Duration)>,
 }
@@ -103,6 +105,7 @@ impl<'j> Job<'j> {
             poller: Poller::default(),
             clock: Cell::new(None),
             has_stored: Cell::new(false),
+            is_hidden: Cell::new(false),
             last_full: Cell::new((Instant::now(), Duration::ZERO)),
         }
     }
@@ -121,6 +124,13 @@ impl<'j> Job<'j> {
             self.note("a node of an earlier release answers, so changes of leases, users and roles are only in the next full backup; upgrade that node");
         }
         Ok((poll, clock))
+    }
+
+    /// Reports to the cluster that the chain is restorable up to `behind` ago, or not at all if a restore would
+    /// not find it. An error is ignored: if the problem persists, the next poll fails with it too.
+    pub(super) async fn report(&self, behind: Duration) {
+        let behind = if self.is_hidden.get() { Duration::MAX } else { behind };
+        self.settings.client.report_backup_chain(behind).await.ok();
     }
 
     /// Waits until the next full backup may begin. Each full backup puts load on a member. Without this

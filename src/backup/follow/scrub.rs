@@ -40,7 +40,7 @@ const SLOW_LIST_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Pause before a second listing, which must confirm a fault that the first listing has shown. Some stores
 /// list a new object only after a delay.
-const CONFIRM_PAUSE_MS: u64 = 3_000;
+pub(super) const CONFIRM_PAUSE_MS: u64 = 3_000;
 
 /// Maximum rate at which the scrub (the background check of a backup chain) reads the stored files.
 const READ_BYTES_PER_S: f64 = 4.0 * 1024.0 * 1024.0;

@@ -12,6 +12,7 @@ use aspen_model::clock::now_ms;
 use aspen_store::copies::backup::Position;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::authors::Authors;
 use super::draft::Draft;
 use super::feed::Feed;
 use super::job::{Halt, Job};
@@ -61,6 +62,7 @@ pub(super) struct Writer {
     /// restored.
     pub(super) is_to_be_replaced: bool,
     feed: Feed,
+    authors: Authors,
     /// Until this instant, changes from the watch may be stored even if the cluster does not answer a poll.
     /// See `FRESH_MS`.
     fresh_until: Instant,
@@ -84,6 +86,7 @@ impl Writer {
             has_base: false,
             is_to_be_replaced: false,
             feed: Feed::after(job.settings.client, tail.end.revision),
+            authors: Authors::none_through(tail.end.revision),
             fresh_until: Instant::now(),
             due: Instant::now() + Duration::from_millis(ROUND_MS),
             file_due: Instant::now(),
@@ -201,19 +204,21 @@ impl Writer {
         Ok(())
     }
 
-    /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster.
-    /// If the poll fails or is slow, the changes received so far may be stored in a provisional file.
+    /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster,
+    /// also for the authors of its new revisions. If the poll fails or is slow, the changes received so far may be stored in a provisional file.
     async fn poll(&mut self, job: &Job<'_>) -> Result<Poll, Halt> {
         let complete_at = self.complete_at.take();
         let from = self.tail.first_to_poll();
+        let (asked, end) = (self.authors.through, self.tail.end.revision);
         let mut asking = pin!(async {
             if let Some(complete_at) = complete_at {
-                // Ignore an error from the report. If the problem persists, the poll below fails with it too.
                 // The report has a short timeout, so it also makes the client switch away from a member that
                 // hangs.
-                job.settings.client.report_backup_chain(complete_at.elapsed()).await.ok();
+                job.report(complete_at.elapsed()).await;
             }
-            job.poll(from).await
+            let (poll, _) = job.poll(from).await?;
+            let authors = Box::pin(Authors::read(job.settings.client, asked, end, poll.reach())).await;
+            authors.map(|authors| (poll, authors))
         });
         let early = self.feed.during(timeout(Duration::from_millis(POLL_WAIT_MS), &mut asking)).await.ok();
         if !matches!(early, Some(Ok(_))) {
@@ -226,10 +231,11 @@ impl Writer {
             }
             self.fresh_until = Instant::now();
         }
-        let (poll, _) = match early {
+        let (poll, authors) = match early {
             Some(reply) => reply?,
             None => self.feed.during(asking).await?,
         };
+        self.authors.extend(authors);
         Ok(poll)
     }
 
@@ -238,7 +244,8 @@ impl Writer {
     async fn append(&mut self, job: &Job<'_>, poll: &Poll) -> Result<bool, Halt> {
         let is_due = Instant::now() >= self.file_due;
         loop {
-            let draft = self.tail.draft(poll, self.feed.pending(), self.feed.seen());
+            let draft =
+                self.tail.draft(poll, self.feed.pending(), self.feed.seen().min(self.authors.through));
             if !(draft.has_content() || (draft.is_complete && is_due)) {
                 return Ok(draft.is_complete);
             }
@@ -246,6 +253,7 @@ impl Writer {
             self.tail.stored(&draft, &file);
             self.end.set(file.to);
             self.feed.release(file.to.revision);
+            self.authors.release(file.to.revision);
             self.file_due = Instant::now() + Duration::from_millis(IDLE_MAX_MS);
             if std::mem::replace(&mut self.last_kind, draft.kind) == Kind::Timed
                 && draft.kind == Kind::Untimed
@@ -262,7 +270,7 @@ impl Writer {
     }
 
     async fn store(&mut self, job: &Job<'_>, draft: &Draft) -> Result<ChangeFile, Halt> {
-        let encoded = draft.encode(self.feed.pending(), &job.settings.recipients);
+        let encoded = draft.encode(self.feed.pending(), &self.authors, &job.settings.recipients);
         self.feed.during(job.store(self.tail.id, encoded)).await
     }
 }

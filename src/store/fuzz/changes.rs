@@ -28,10 +28,11 @@ fn take(input: &[u8]) -> bool {
 fn copy(input: &[u8]) -> Result<Vec<u8>, ChangeError> {
     const ACCEPTED: &str = "the writer accepts what the reader accepts";
     let (mut reader, mut end) = (ChangeReader::open(input)?, None);
-    let mut writer = ChangeWriter::begin(Vec::new(), reader.chain, reader.from).expect(ACCEPTED);
+    let mut writer = ChangeWriter::begin_with_authors(Vec::new(), reader.chain, reader.from).expect(ACCEPTED);
     while let Some(row) = reader.next_row()? {
         match row {
             ChangeRow::Revision(at) => writer.revision(at).expect(ACCEPTED),
+            ChangeRow::Author(author) => writer.author(author).expect(ACCEPTED),
             ChangeRow::Put(row) => writer.put(&row).expect(ACCEPTED),
             ChangeRow::Delete(key) => writer.delete(key).expect(ACCEPTED),
             ChangeRow::Catalog(_) => {}
@@ -44,14 +45,19 @@ fn copy(input: &[u8]) -> Result<Vec<u8>, ChangeError> {
 }
 
 pub fn change_seeds() -> Seeds {
-    vec![("some", seed().expect("the changes are valid"))]
+    let seed = |author: Option<&[u8]>| seed(author).expect("the changes are valid");
+    vec![("some", seed(None)), ("authors", seed(Some(b"\x01web")))]
 }
 
-fn seed() -> std::io::Result<Vec<u8>> {
+fn seed(author: Option<&[u8]>) -> std::io::Result<Vec<u8>> {
     let at = |revision| Position { revision: Revision(revision), time_ms: 1_700_000_000_000 + revision };
     let chain = ChainId { base: at(1), cluster_id: a_cluster(), tag: 7 };
-    let mut writer = ChangeWriter::begin(Vec::new(), chain, at(2))?;
+    let mut writer = match author {
+        Some(_) => ChangeWriter::begin_with_authors(Vec::new(), chain, at(2))?,
+        None => ChangeWriter::begin(Vec::new(), chain, at(2))?,
+    };
     writer.revision(at(3))?;
+    author.map(|author| writer.author(author)).transpose()?;
     let (create_revision, mod_revision) = (Revision(2), Revision(3));
     writer.put(&BackupRow {
         key: b"k",

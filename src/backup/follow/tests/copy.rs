@@ -14,6 +14,7 @@ use crate::chain::mark::Sum;
 use crate::chain::{self, Chain, ChangeFile, Indexed};
 use crate::destination::Destination;
 use crate::encryption::Recipients;
+use crate::follow::authors::Authors;
 use crate::follow::clock::Clock;
 use crate::follow::continuable;
 use crate::follow::draft::{self, Draft};
@@ -107,7 +108,7 @@ impl Copy {
         if faults.contains(&Fault::StoreDown) {
             return None;
         }
-        let (file, content) = draft.encode(&self.pending, &recipients()).unwrap();
+        let (file, content) = draft.encode(&self.pending, &Authors::default(), &recipients()).unwrap();
         fs::write(dir.join(file.name(draft.chain)), content).unwrap();
         (!faults.contains(&Fault::RepliesLost)).then_some(file)
     }

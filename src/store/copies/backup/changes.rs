@@ -2,7 +2,7 @@
 //! changes from one [`Position`] to the next, in [blocks].
 //!
 //! ```text
-//! "ASPENCHG" | 01 00 00 00 | header | chunk | ... | trailer
+//! "ASPENCHG" | format (u32) | header | chunk | ... | trailer
 //! header:      the chain's base (position) | cluster ID (16 bytes) | tag (u32) | from (position)
 //! position:    revision (u64) | milliseconds since 1970 (u64)
 //! ```
@@ -14,6 +14,10 @@
 //! | `03`, length (u32), key | A delete. |
 //! | `04`, length (u32), `BackupCatalog` | A part of the complete catalog at the file's end. |
 //! | `05`, position | The end, which is the last row. |
+//! | `06`, length (u32), [`Author::to_bytes`] | The revision's author, directly after the row `01`. |
+//!
+//! Only format 2 has the row `06`. A revision without that row has an unknown author. A file without authors
+//! is written in format 1, which releases before cluster version 6 can read.
 //!
 //! Numbers are little-endian. A change of the layout needs a new format number.
 //!
@@ -23,7 +27,7 @@
 
 use std::io::{self, Read, Write};
 
-use aspen_model::{BackupCatalog, ClusterId, Revision, ensure_reached, limits};
+use aspen_model::{Author, BackupCatalog, ClusterId, Revision, ensure_reached, limits};
 use prost::Message;
 use uuid::Uuid;
 
@@ -31,14 +35,21 @@ use super::catalog::CATALOG_MAX_BYTES;
 use super::row::{BackupRow, RowLimits};
 use crate::files::format::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
 
-// The magic, the version and the kinds of rows must stay stable.
+// The magic, the formats and the kinds of rows must stay stable.
 pub(crate) const MAGIC: Magic = *b"ASPENCHG";
-const VERSION: u32 = 1;
+const FORMAT_WITHOUT_AUTHORS: u32 = 1;
+const FORMAT_WITH_AUTHORS: u32 = 2;
 const REVISION: u8 = 1;
 const PUT: u8 = 2;
 const DELETE: u8 = 3;
 const CATALOG: u8 = 4;
 const END: u8 = 5;
+const AUTHOR: u8 = 6;
+
+/// The longest stored author. It leaves space for longer names without a new format.
+const AUTHOR_MAX_BYTES: usize = 1_024;
+
+const _: () = assert!(Author::NAME_MAX_BYTES < AUTHOR_MAX_BYTES);
 
 /// A point in the cluster's history: a revision, and a time at which that revision was the newest. Positions
 /// are ordered by revision, then by time.
@@ -100,6 +111,8 @@ impl ChainId {
 pub enum ChangeRow<'c> {
     /// The revision and time of the puts and deletes that follow.
     Revision(Position),
+    /// Who made the revision that has just begun, as [`Author::from_bytes`] reads it.
+    Author(&'c [u8]),
     Put(BackupRow<'c>),
     Delete(&'c [u8]),
     /// An encoded part of the catalog (the leases, users, roles and clients). [`ChangeReader::into_catalog`]
@@ -113,6 +126,7 @@ impl<'c> ChangeRow<'c> {
     fn encode(&self, out: &mut Vec<u8>) {
         out.push(match self {
             Self::Revision(_) => REVISION,
+            Self::Author(_) => AUTHOR,
             Self::Put(_) => PUT,
             Self::Delete(_) => DELETE,
             Self::Catalog(_) => CATALOG,
@@ -121,13 +135,16 @@ impl<'c> ChangeRow<'c> {
         match self {
             Self::Revision(at) | Self::End(at) => out.extend(at.encode()),
             Self::Put(row) => row.encode(out),
-            Self::Delete(bytes) | Self::Catalog(bytes) => blocks::push_bytes(out, bytes),
+            Self::Author(bytes) | Self::Delete(bytes) | Self::Catalog(bytes) => {
+                blocks::push_bytes(out, bytes)
+            }
         }
     }
 
     pub(crate) fn take(rest: &mut &'c [u8]) -> Result<Self, String> {
         match take(rest)? {
             [REVISION] => Position::take(rest).map(Self::Revision),
+            [AUTHOR] => blocks::take_bytes(rest).map(Self::Author),
             [PUT] => BackupRow::take(rest).map(Self::Put),
             [DELETE] => blocks::take_bytes(rest).map(Self::Delete),
             [CATALOG] => blocks::take_bytes(rest).map(Self::Catalog),
@@ -144,17 +161,21 @@ struct Sequence {
     /// may have.
     at: Position,
     is_in_revision: bool,
+    format: u32,
+    /// Whether the last row began a revision.
+    is_at_start: bool,
     catalog_bytes: usize,
     has_ended: bool,
 }
 
 impl Sequence {
-    fn after(from: Position) -> Self {
-        Self { at: Position { time_ms: from.time_ms.saturating_add(1), ..from }, ..Self::default() }
+    fn after(from: Position, format: u32) -> Self {
+        Self { at: Position { time_ms: from.time_ms.saturating_add(1), ..from }, format, ..Self::default() }
     }
 
     fn add(&mut self, row: &ChangeRow<'_>) -> Result<(), String> {
         let last = self.at.revision;
+        let is_at_start = std::mem::replace(&mut self.is_at_start, matches!(row, ChangeRow::Revision(_)));
         match *row {
             _ if self.has_ended => Err("a row follows the end".to_owned()),
             ChangeRow::Revision(at) | ChangeRow::End(at) => {
@@ -175,6 +196,13 @@ impl Sequence {
                 }
                 Ok(())
             }
+            ChangeRow::Author(_) if self.format == FORMAT_WITHOUT_AUTHORS || !is_at_start => {
+                Err("an author is misplaced".to_owned())
+            }
+            ChangeRow::Author(author) if author.is_empty() || author.len() > AUTHOR_MAX_BYTES => {
+                Err(format!("an author has {} bytes", author.len()))
+            }
+            ChangeRow::Author(_) => Ok(()),
             _ if !self.is_in_revision => Err("a change has no revision".to_owned()),
             ChangeRow::Put(row) if row.mod_revision != last => {
                 Err(format!("revision {last} has a put of revision {}", row.mod_revision))
@@ -204,11 +232,20 @@ impl<W: Write> ChangeWriter<W> {
     /// position of the chain's full backup, or the end position of a change file that is already stored in
     /// the chain.
     pub fn begin(out: W, chain: ChainId, from: Position) -> io::Result<Self> {
+        Self::begin_as(FORMAT_WITHOUT_AUTHORS, out, chain, from)
+    }
+
+    /// Like [`Self::begin`], in the format that also accepts [`Self::author`].
+    pub fn begin_with_authors(out: W, chain: ChainId, from: Position) -> io::Result<Self> {
+        Self::begin_as(FORMAT_WITH_AUTHORS, out, chain, from)
+    }
+
+    fn begin_as(format: u32, out: W, chain: ChainId, from: Position) -> io::Result<Self> {
         let ChainId { base, cluster_id, tag } = chain;
         let header =
             [&base.encode()[..], cluster_id.0.as_bytes(), &tag.to_le_bytes(), &from.encode()].concat();
-        let chunks = ChunkWriter::begin(out, MAGIC, VERSION, &header)?;
-        Ok(Self { chunks, sequence: Sequence::after(from), row: Vec::new() })
+        let chunks = ChunkWriter::begin(out, MAGIC, format, &header)?;
+        Ok(Self { chunks, sequence: Sequence::after(from, format), row: Vec::new() })
     }
 
     /// Starts the revision `at`, to which the following puts and deletes belong. All of its changes must go
@@ -216,6 +253,11 @@ impl<W: Write> ChangeWriter<W> {
     /// the previous revision's.
     pub fn revision(&mut self, at: Position) -> io::Result<()> {
         self.push(ChangeRow::Revision(self.raised(at)))
+    }
+
+    /// Names the author of the revision, before any of its changes. `author` is from [`Author::to_bytes`].
+    pub fn author(&mut self, author: &[u8]) -> io::Result<()> {
+        self.push(ChangeRow::Author(author))
     }
 
     /// Adds a put to the revision.
@@ -305,12 +347,15 @@ impl<R: Read> ChangeReader<R> {
     /// # Errors
     /// [`ChangeError`].
     pub fn open(mut input: R) -> Result<Self, ChangeError> {
-        blocks::read_start(&mut input, MAGIC, VERSION)?;
+        let format = match blocks::read_start(&mut input, MAGIC, FORMAT_WITH_AUTHORS) {
+            Err(BlockError::Version { found: FORMAT_WITHOUT_AUTHORS, .. }) => FORMAT_WITHOUT_AUTHORS,
+            start => start.map(|()| FORMAT_WITH_AUTHORS)?,
+        };
         let (_, header) = blocks::read_block(&mut input, Part::Header)?.unwrap_or_default();
         let (chain, from) =
             read_header(&header).map_err(|reason| BlockError::malformed(Part::Header, reason))?;
         let totals = Totals::default();
-        let sequence = Sequence::after(from);
+        let sequence = Sequence::after(from, format);
         Ok(Self { chain, from, input, chunk: Vec::new(), offset: 0, totals, sequence, catalog: None })
     }
 
@@ -364,4 +409,50 @@ fn read_header(mut rest: &[u8]) -> Result<(ChainId, Position), String> {
     let chain = ChainId { base, cluster_id, tag: u32::from_le_bytes(take(&mut rest)?) };
     let from = Position::take(&mut rest)?;
     if rest.is_empty() { Ok((chain, from)) } else { Err("it has trailing bytes".to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHAIN: ChainId = ChainId { base: at(1), cluster_id: ClusterId(Uuid::nil()), tag: 0 };
+
+    const fn at(revision: u64) -> Position {
+        Position { revision: Revision(revision), time_ms: revision }
+    }
+
+    fn authors(file: &[u8]) -> Result<Vec<Vec<u8>>, ChangeError> {
+        let (mut reader, mut authors) = (ChangeReader::open(file)?, Vec::new());
+        while let Some(row) = reader.next_row()? {
+            if let ChangeRow::Author(author) = row {
+                authors.push(author.to_vec());
+            }
+        }
+        Ok(authors)
+    }
+
+    #[test]
+    fn only_format_2_has_authors_and_each_begins_its_revision() {
+        let mut old = ChangeWriter::begin(Vec::new(), CHAIN, at(1)).unwrap();
+        old.revision(at(2)).unwrap();
+        assert!(old.author(b"\x01web").is_err());
+        assert!(old.get_mut().starts_with(b"ASPENCHG\x01\0\0\0"));
+
+        let mut writer = ChangeWriter::begin_with_authors(Vec::new(), CHAIN, at(1)).unwrap();
+        writer.revision(at(2)).unwrap();
+        writer.delete(b"k").unwrap();
+        assert!(writer.author(b"\x01late").is_err());
+        writer.revision(at(3)).unwrap();
+        writer.author(b"\x01web").unwrap();
+        assert!(writer.author(b"\x01second").is_err());
+        writer.finish(at(3), None).unwrap();
+        let file = writer.get_mut();
+        assert!(file.starts_with(b"ASPENCHG\x02\0\0\0"));
+        assert!(file.windows(9).any(|row| row == b"\x06\x04\0\0\0\x01web"));
+        assert_eq!(authors(file).unwrap(), [b"\x01web"]);
+        for format in [1, 3] {
+            file[MAGIC.len()] = format;
+            assert!(authors(file).is_err(), "{format}");
+        }
+    }
 }

@@ -30,6 +30,9 @@ pub(super) struct Store {
     pub(super) ignores_start_after: bool,
     /// A page of a listing is refused if it would have this name.
     pub(super) unlistable: Option<String>,
+    /// Whether a listing that begins before the names of a single chain is empty. SeaweedFS ends a listing
+    /// when it meets many deleted names.
+    ends_searches: bool,
 }
 
 impl Store {
@@ -38,6 +41,9 @@ impl Store {
         let after = query.get("continuation-token").or(start_after);
         let count = query.get("max-keys").map_or(100, |count| count.parse().unwrap());
         let mut rest = self.objects.iter().filter(|(key, _)| key.starts_with(prefix) && Some(*key) > after);
+        if self.ends_searches && !prefix.contains('Z') {
+            return "<ListBucketResult></ListBucketResult>".into_response();
+        }
         let page: Vec<_> = rest.by_ref().take(count).collect();
         if page.iter().any(|(key, _)| Some(*key) == self.unlistable.as_ref()) {
             return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>").into_response();
@@ -144,6 +150,32 @@ async fn command_outlasts_a_full_absent_or_archived_store() {
     store().refusal = Some(FULL);
     assert_eq!(follow("--keep 1").await_line("deleted"), first);
     assert_eq!(keys(&site.restore(&location).await).await, ["a", "b", "c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chain_that_a_restore_would_not_find_is_not_called_restorable() {
+    let (site, cluster, store) = (Site::new(), Cluster::start(1, &[]).await, Arc::<Mutex<Store>>::default());
+    let location = start(&site, store.clone()).await;
+    let notes = site.0.path().join("notes");
+    let mut command = site.command(&cluster, &format!("backup --follow {location}"));
+    command.stderr(std::fs::File::create(&notes).unwrap());
+    let mut follower = Follower::start(command);
+    let restorable_ms = || site.run(&cluster, "status")["backups"]["chain_restorable_ms"].as_u64();
+    follower.await_line("started");
+    wait_until("the chain is restorable", || restorable_ms() > Some(0));
+
+    store.lock().unwrap().ends_searches = true;
+    put(&cluster, "a").await;
+    follower.signal("USR1");
+    let chain = follower.await_line("started");
+    wait_until("the chain is not restorable", || restorable_ms() == Some(0));
+    let said = std::fs::read_to_string(&notes).unwrap();
+    assert!(said.contains("lacks the newest chain") && said.contains(&chain), "{said}");
+    assert_eq!(keys(&site.restore(&location.replace("s3://b/", &chain)).await).await, ["a"]);
+
+    store.lock().unwrap().ends_searches = false;
+    follower.signal("USR1");
+    wait_until("the chain is restorable again", || restorable_ms() > Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
