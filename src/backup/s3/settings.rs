@@ -84,7 +84,8 @@ fn has_credentials(variable: Variables<'_>) -> bool {
 }
 
 fn read_credentials(path: &Path, profile: Option<&str>) -> Result<Credentials, StorageError> {
-    let invalid = |reason| StorageError::Credentials { origin: path.display().to_string(), reason };
+    let invalid =
+        |reason| StorageError::Credentials { origin: aspen_client::printable::secret_path(path), reason };
     let text = text::read(path).map_err(invalid)?;
     parse_credentials(&text, profile.unwrap_or("default")).map_err(invalid)
 }
