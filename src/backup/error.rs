@@ -1,5 +1,6 @@
 //! The errors of writing and reading backups. Scripts rely on their error codes, so those must stay stable.
 
+pub mod author;
 pub mod chain;
 pub mod export;
 pub mod storage;
@@ -12,6 +13,7 @@ use aspen_model::Revision;
 use aspen_model::json::ErrorBody;
 use aspen_store::copies::backup::BackupError;
 
+use self::author::AuthorError;
 use self::chain::{ChainError, Fault};
 use self::export::ExportError;
 use self::storage::{Cause, Failure, StorageError};
@@ -24,6 +26,8 @@ pub enum Error {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Chain(#[from] ChainError),
+    #[error(transparent)]
+    Author(#[from] AuthorError),
     #[error("cannot read {}: {source}", path.display())]
     BackupInput { path: PathBuf, source: io::Error },
     #[error("cannot write {}: {source}", path.display())]
@@ -74,6 +78,7 @@ impl Error {
             Self::Client(error) if error.is_unavailable() => Cause::Outage,
             Self::Client(_) | Self::HistoryGone(_) | Self::PrefixBusy => Cause::Refusal,
             Self::Storage(error) => error.cause(),
+            Self::Author(error) => error.cause(),
             Self::BadTransfer { .. } => Cause::Outage,
             _ => Cause::Input,
         }
@@ -85,6 +90,7 @@ impl Error {
             Self::Client(error) => (error.code(), error.action()),
             Self::Storage(error) => error.code_and_action(),
             Self::Chain(error) => return error.body(),
+            Self::Author(error) => return error.body(),
             Self::BackupInput { .. } => ("bad_input", "pass a file written by `aspen backup`"),
             Self::OutputFile { .. } => ("bad_output", "pass a writable file"),
             Self::BadBackup { .. } => {

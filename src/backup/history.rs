@@ -5,17 +5,21 @@
 //!
 //! If some of the requested revisions are missing, the listing ends with an error.
 
+mod by_author;
 mod previous;
+mod queue;
 
 use std::ops::ControlFlow;
 use std::path::Path;
 
 use aspen_client::{ClientError, KvClient};
-use aspen_model::json::{ChangeKind, Encoding, FormError, HistoryForm, PastChangeForm};
-use aspen_model::{KeyRange, KeyValue, Revision, signed};
+use aspen_model::json::{AuthorsShown, ChangeKind, Encoding, FormError, HistoryForm, PastChangeBody};
+use aspen_model::{Author, KeyRange, KeyValue, Revision, signed};
 use bytes::Bytes;
 
+pub use self::by_author::{AuthorName, ByAuthor, Count};
 pub use self::previous::{Change, PreviousValues};
+pub use self::queue::Queue;
 use crate::access::Access;
 use crate::chain::{self, Entry, Query};
 use crate::error::Error;
@@ -36,20 +40,21 @@ pub struct Window {
 pub enum Event {
     /// The history available from the source starts at this revision. Earlier changes may be missing.
     Start(Revision),
-    /// A change of one key: a delete if `row.version` is 0, and a put otherwise.
-    Change { row: KeyValue, time_ms: Option<u64> },
+    /// A change of one key: a delete if `row.version` is 0, and a put otherwise. Its time or its author may be
+    /// unknown.
+    Change { row: KeyValue, time_ms: Option<u64>, author: Option<Author> },
 }
 
 /// Passes each change of a key or prefix in the cluster's history to `visit`. The changes are fetched in
 /// pages. Unless `window` sets an end, they end at the revision that the cluster had when it sent the first
-/// page.
+/// page. Returns which authors the last page showed, or `None` if the cluster records none.
 pub async fn of_cluster<E: From<ClientError>>(
     client: &KvClient,
     range: &KeyRange,
     window: Window,
     keys_only: bool,
     mut visit: impl FnMut(Event) -> Result<(), E>,
-) -> Result<(), E> {
+) -> Result<Option<AuthorsShown>, E> {
     let name = if *range == KeyRange::all() { &[] } else { &range.key[..] };
     let name = Some(ENCODING.encode(name, &"key").map_err(ClientError::from)?);
     let (key, prefix) = if range.is_key() { (name, None) } else { (None, name) };
@@ -57,7 +62,7 @@ pub async fn of_cluster<E: From<ClientError>>(
     let mut form =
         HistoryForm { key, prefix, from, to, keys_only, encoding: ENCODING, ..HistoryForm::default() };
     loop {
-        let page = client.history(&form).await?;
+        let page = client.history_with_authors(&form).await?;
         if from.is_none() && form.resume.is_none() {
             visit(Event::Start(Revision(page.compacted_revision)))?;
         }
@@ -66,12 +71,12 @@ pub async fn of_cluster<E: From<ClientError>>(
         }
         (form.to, form.resume) = (form.to.or(Some(page.revision)), page.next);
         if page.next.is_none() {
-            return Ok(());
+            return Ok(page.authors);
         }
     }
 }
 
-fn decode(change: PastChangeForm) -> Result<Event, FormError> {
+fn decode(change: PastChangeBody) -> Result<Event, FormError> {
     let row = KeyValue {
         key: ENCODING.decode(change.key, &"key")?,
         value: ENCODING.decode(change.value.unwrap_or_default(), &"value")?,
@@ -80,7 +85,7 @@ fn decode(change: PastChangeForm) -> Result<Event, FormError> {
         version: (change.kind == ChangeKind::Put).into(),
         lease: change.lease.map_or(0, u64::cast_signed),
     };
-    Ok(Event::Change { row, time_ms: change.time_ms })
+    Ok(Event::Change { row, time_ms: change.time_ms, author: change.author })
 }
 
 /// Passes each key of a single backup to `visit` as a put, in revision order. Such a backup has no history,
@@ -166,7 +171,8 @@ impl Listing {
                     mod_revision: change.revision.into(),
                     ..change.put.map(key_value).unwrap_or_default()
                 };
-                visit(Event::Change { row, time_ms: change.time_ms.map(aspen_model::clock::whole_second_ms) })
+                let time_ms = change.time_ms.map(aspen_model::clock::whole_second_ms);
+                visit(Event::Change { row, time_ms, author: Author::from_bytes(change.author) })
             }
         }
     }
@@ -175,7 +181,7 @@ impl Listing {
 fn list_puts<E: From<Error>>(puts: Spool, visit: &mut impl FnMut(Event) -> Result<(), E>) -> Result<(), E> {
     let mut puts = puts.finish()?;
     while let Some(row) = puts.pop()? {
-        visit(Event::Change { row, time_ms: None })?;
+        visit(Event::Change { row, time_ms: None, author: None })?;
     }
     Ok(())
 }

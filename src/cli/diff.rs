@@ -6,6 +6,8 @@
 //! marker such as `+` or `-` and its text is escaped. The text is escaped even if the output is a pipe,
 //! because piped output often ends up in a log.
 
+mod fields;
+
 use std::time::{Duration, Instant};
 
 use anstyle::Style;
@@ -23,13 +25,45 @@ const CONTEXT_COUNT: usize = 3;
 /// remaining new lines as added. That diff is still correct, only longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints the difference between two values. `None` means that the key does not exist on that side.
+/// Prints the difference between two values. `None` means that the key does not exist on that side. A pipe gets
+/// the changed lines even of JSON, because scripts read them.
 pub(crate) fn print(
     terminal: &mut Terminal<'_>,
     old: Option<&[u8]>,
     new: Option<&[u8]>,
 ) -> Result<(), CliError> {
-    rows(old, new).iter().try_for_each(|(style, text)| terminal.highlighted("", (*style, text), ""))
+    if terminal.is_interactive {
+        print_fields(terminal, old, new)
+    } else {
+        print_rows(terminal, &rows(old, new))
+    }
+}
+
+/// Prints the changed fields if both values are JSON, and otherwise the changed lines.
+pub(crate) fn print_fields(
+    terminal: &mut Terminal<'_>,
+    old: Option<&[u8]>,
+    new: Option<&[u8]>,
+) -> Result<(), CliError> {
+    let fields = old.zip(new).map(|(old, new)| fields::changed(old, new)).unwrap_or_default();
+    if fields.is_empty() {
+        return print_rows(terminal, &rows(old, new));
+    }
+    print_rows(terminal, &Vec::from_iter(fields.iter().map(|(tag, text)| row(*tag, text.as_bytes()))))
+}
+
+fn print_rows(terminal: &mut Terminal<'_>, rows: &[(Style, String)]) -> Result<(), CliError> {
+    rows.iter().try_for_each(|(style, text)| terminal.highlighted("", (*style, text), ""))
+}
+
+fn row(tag: ChangeTag, line: &[u8]) -> (Style, String) {
+    let style = match tag {
+        ChangeTag::Equal => Style::new(),
+        ChangeTag::Delete => BAD,
+        ChangeTag::Insert => GOOD,
+    };
+    let text = str::from_utf8(line).map_or_else(|_| line.escape_ascii().to_string(), printable::line);
+    (style, format!("{tag}{text}"))
 }
 
 fn rows(old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<(Style, String)> {
@@ -44,14 +78,7 @@ fn rows(old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<(Style, String)> {
         let skipped = hunk[0].old_range().start;
         rows.extend((skipped > 0).then(|| (FAINT, format!("@@ line {}", skipped + 1))));
         for change in hunk.iter().flat_map(|edit| edit.iter_changes(&old, &new)) {
-            let style = match change.tag() {
-                ChangeTag::Equal => Style::new(),
-                ChangeTag::Delete => BAD,
-                ChangeTag::Insert => GOOD,
-            };
-            let line = change.value();
-            let text = str::from_utf8(line).map_or_else(|_| line.escape_ascii().to_string(), printable::line);
-            rows.push((style, format!("{}{text}", change.tag())));
+            rows.push(row(change.tag(), change.value()));
         }
     }
     rows

@@ -1,17 +1,21 @@
 //! `aspen history`: lists past changes of keys, from the cluster, a backup chain or a single backup.
 
+pub(crate) mod authors;
 mod listing;
 mod start_values;
+mod summary;
 
 use aspen_backup::Error;
 use aspen_backup::chain::is_chain;
+use aspen_backup::error::author::AuthorError;
 use aspen_backup::error::chain::ChainError;
-use aspen_backup::history::{self, Window};
+use aspen_backup::history::{self, AuthorName, Count, Window};
 use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
 use aspen_client::{ClientError, KvClient};
 use aspen_model::{KeyRange, Revision};
 
+use self::authors::Origin;
 use self::listing::Listing;
 use super::args::HistoryArgs;
 use super::error::{CliError, Exit};
@@ -32,9 +36,9 @@ pub(super) async fn run(
         prefix => Selector::Prefix(prefix.unwrap_or_default()),
     };
     let range = selector.range();
-    let is_one_key = range.is_key();
+    let (Selector::Key(selected) | Selector::Prefix(selected) | Selector::Pattern(selected)) = &selector;
     let stored = Stored::offline(terminal, &args.offline);
-    let mut listing = Listing::new(terminal, &args);
+    let mut listing = Listing::new(terminal, &args, selected);
     let listed = match stored {
         Some(stored) if is_chain(stored.path) => {
             Box::pin(of_chain(&mut listing, &stored, range.into())).await
@@ -47,15 +51,41 @@ pub(super) async fn run(
         listing.conclude();
     }
     listed?;
-    let (has_any, has_leases) = (listing.count > 0, listing.has_leases);
-    if has_any && !terminal.is_json() && args.offline.backup.as_deref().is_none_or(is_chain) {
-        // A prefix may also hold locks, so only the undo of a single key is suggested with the flag.
-        let undo = undo_command("REVISION", &[selector]).switch("--include-leased", is_one_key && has_leases);
-        let undo = reach.aspen(&with_backup(undo, args.offline.backup.as_deref(), &args.offline.source));
+    if listing.count.changes > 0
+        && !listing.terminal.is_json()
+        && args.offline.backup.as_deref().is_none_or(is_chain)
+    {
+        let advice = advice(&listing, reach, selector);
         terminal.flush()?;
-        terminal.note_with_keys(&format!("to take back one of these changes, use: {undo}"));
+        terminal.note_with_keys(&advice);
     }
     Ok(Exit::Done)
+}
+
+/// Suggests the next step after a listing that has found changes.
+fn advice(listing: &Listing<'_, '_>, reach: &Reach, selector: Selector) -> String {
+    let HistoryArgs { offline, summary, limit, .. } = listing.args;
+    let Count { first_revision, last_revision, .. } = listing.count;
+    // A prefix may also hold locks, so only the undo of a single key is suggested with the flag.
+    let includes_leased = matches!(selector, Selector::Key(_)) && listing.has_leases;
+    let selectors = [selector];
+    let undo = |revisions: &str, by: Option<String>| {
+        let undo =
+            undo_command(revisions, &selectors).flag("--by", by).switch("--include-leased", includes_leased);
+        reach.aspen(&with_backup(undo, offline.backup.as_deref(), &offline.source))
+    };
+    // With `--limit`, the range would cover changes that the user has not seen.
+    match listing.by.as_ref().filter(|_| limit.is_none()).and_then(|by| by.author().ok()?) {
+        Some(author) => {
+            let by = AuthorName::from(author).to_string();
+            format!(
+                "to take back these changes, use: {}",
+                undo(&format!("{first_revision}..{last_revision}"), Some(by))
+            )
+        }
+        None if *summary => "to see what one author did, replace --summary with --by NAME --diff".to_owned(),
+        None => format!("to take back one of these changes, use: {}", undo("REVISION", None)),
+    }
 }
 
 async fn of_cluster(
@@ -63,7 +93,7 @@ async fn of_cluster(
     client: &KvClient,
     range: &KeyRange,
 ) -> Result<(), CliError> {
-    let HistoryArgs { from, since, rev, at, keys_only, .. } = *listing.args;
+    let HistoryArgs { from, since, rev, at, keys_only, summary, .. } = *listing.args;
     let after = match past::revision(client, from.map(|from| from - 1), since).await {
         Err(error) if error.body().code == "time_too_old" => None,
         after => after?,
@@ -74,9 +104,16 @@ async fn of_cluster(
     };
     let window = Window { after, through };
     listing.begin(window);
-    match history::of_cluster(client, range, window, keys_only, |event| listing.add(event)).await {
+    let listed = history::of_cluster(client, range, window, keys_only || summary, |event| listing.add(event));
+    let shown = match listed.await {
         Err(CliError::Client(error)) => return Err(past::explain(error).into()),
         listed => listed?,
+    };
+    if shown.is_none() {
+        if listing.by.is_some() {
+            return Err(Error::Author(AuthorError::NotRecorded).into());
+        }
+        listing.origin = Origin::BelowVersion6;
     }
     let start = match listing.start_of_diff() {
         Some(revision) => Some(Box::pin(prepare_diff(listing, client, range, revision)).await?),

@@ -1,21 +1,26 @@
 //! `aspen undo`: finds the keys that the given revisions changed, and what those keys held before.
 //! [`aspen_backup::undo`] then writes the old values back.
 
-use std::path::Path;
+pub(crate) mod error;
+mod later;
+mod period;
 
 use aspen_backup::Error;
 use aspen_backup::chain::Part;
+use aspen_backup::error::author::AuthorError;
 use aspen_backup::error::chain::ChainError::{Broken, NotCovered, SingleBackup};
-use aspen_backup::history;
+use aspen_backup::history::{self, AuthorName, ByAuthor, Window};
 use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
-use aspen_backup::undo::{Action, Basis, LastChanges, Plan, Revisions, Rules};
-use aspen_client::KvClient;
-use aspen_model::KeyRange;
+use aspen_backup::undo::{Action, AuthoredChanges, Basis, LastChanges, Plan, Revisions, Rules};
+use aspen_client::{ClientError, KvClient};
+use aspen_model::{KeyRange, Revision};
 
+use self::error::UndoError;
 use crate::args::UndoArgs;
 use crate::error::{CliError, Exit};
 use crate::hints::Reach;
+use crate::history::authors::{self, Origin};
 use crate::output::Terminal;
 use crate::restore::carry_out;
 use crate::stored::Stored;
@@ -28,20 +33,14 @@ const CHAIN_ACTION: &str = "pass a directory of intact chains that have these re
 
 const NOT_REACHED_ACTION: &str = "check the revision with `aspen history`. A chain is some seconds behind its cluster, so with --backup, wait or leave that flag out";
 
+const UNTIL_NOW_ACTION: &str = "an undo by author needs all changes from the start of its range until now. Pass a chain without holes that reaches the cluster's history with --backup DIRECTORY, or undo single revisions without --by";
+
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     reach: &Reach,
     args: UndoArgs,
 ) -> Result<Exit, CliError> {
-    let mut plan = plan(client, terminal, &args).await.map_err(|error| explain(error, args.revisions))?;
-    if plan.planned() == 0 && plan.tally.sum(&Action::ALL) == 0 {
-        return Err(CliError::NothingToUndo { revisions: args.revisions });
-    }
-    carry_out(client, terminal, reach, &mut plan).await
-}
-
-async fn plan(client: &KvClient, terminal: &mut Terminal<'_>, args: &UndoArgs) -> Result<Plan, CliError> {
     let selectors = args.keys.selectors();
     // Refuse a selector that matches all keys. An empty prefix may come from an unset shell variable, and
     // would undo the writes of all clients.
@@ -49,66 +48,135 @@ async fn plan(client: &KvClient, terminal: &mut Terminal<'_>, args: &UndoArgs) -
         return Err(CliError::UndoOfEmptyPrefix);
     }
     let selection = if selectors.is_empty() { KeyRange::all().into() } else { Selection::new(selectors) };
-    let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
-    if args.revisions.last > current.revision() {
-        return Err(Error::RevisionNotReached { through: args.revisions.last }.into());
+    let mut chain = args.backup.as_ref().map(|path| Stored::new(terminal, path, &args.source));
+    if let Some(chain) = &mut chain {
+        chain.use_clock_of(client, &[args.since, args.until]).await?;
     }
-    let (before, changes) = match &args.backup {
-        Some(path) => read_chain(client, terminal, path, &selection, args)?,
-        None => read_history(client, &selection, args.revisions).await?,
-    };
-    let rules = Rules {
-        refuses_changed: !args.skip_changed,
-        spares_leased: !args.include_leased,
-        lease_ttl_s: args.grant_leases,
-        is_dry_run: args.dry_run,
-        shows_values: args.diff,
-        ..Rules::of(Basis::Undo(args.revisions))
-    };
-    Ok(Plan::new(client, before, current, Some(changes), rules).await?)
+    let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await;
+    let current = current.map_err(|error| explain(error.into(), args.revisions, &args))?;
+    let revisions = period::revisions(client, terminal, chain.as_ref(), &args, current.revision()).await?;
+    let undo = Undo { client, chain, selection, revisions };
+    let plan = Box::pin(undo.plan(terminal, current, &args)).await;
+    let mut plan = plan.map_err(|error| explain(error, Some(revisions), &args))?;
+    if plan.planned() == 0 && plan.tally.sum(&Action::ALL) == 0 {
+        return Err(UndoError::NoChange { revisions }.into());
+    }
+    let mut done = carry_out(client, terminal, reach, &mut plan).await;
+    if let Err(CliError::Undo(UndoError::ChangedSince(refusal) | UndoError::ChangedMeanwhile(refusal))) =
+        &mut done
+        && refusal.later.is_none()
+        && let Some(key) = plan.refused_key
+    {
+        refusal.later = Box::pin(later::find(client, undo.chain.as_ref(), key, revisions.last)).await;
+    }
+    done
 }
 
-async fn read_history<'c>(
-    client: &'c KvClient,
-    selection: &Selection,
+/// What an undo covers, and where it reads the past.
+struct Undo<'a> {
+    client: &'a KvClient,
+    chain: Option<Stored<'a>>,
+    selection: Selection,
     revisions: Revisions,
-) -> Result<(Rows<'c>, LastChanges), Error> {
-    let before = Rows::of_cluster(client, selection.clone(), At::Revision(revisions.before()).into()).await?;
-    let mut changes = LastChanges::default();
-    for range in selection.ranges() {
-        history::of_cluster(client, range, revisions.window(), false, |it| changes.add(it, selection))
-            .await?;
-    }
-    Ok((before, changes))
 }
 
-fn read_chain(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    path: &Path,
-    selection: &Selection,
-    args: &UndoArgs,
-) -> Result<(Rows<'static>, LastChanges), CliError> {
-    let stored = Stored::new(terminal, path, &args.source);
-    let part = Part::Keys(&|key| selection.contains(key));
-    let source = stored.open(terminal, Some(args.revisions.before().0), None, part)?;
-    let before = Rows::of_backup(&source, selection.clone())?;
-    // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer to
-    // different changes, because it is from another cluster, or from before a recovery gave this cluster a
-    // new ID.
-    if before.cluster_id != client.cluster_id() {
-        return Err(CliError::ForeignChain { path: path.to_owned() });
+impl<'a> Undo<'a> {
+    async fn plan(
+        &self,
+        terminal: &mut Terminal<'_>,
+        current: Rows<'_>,
+        args: &UndoArgs,
+    ) -> Result<Plan, CliError> {
+        if self.revisions.last > current.revision() {
+            return Err(Error::RevisionNotReached { through: self.revisions.last }.into());
+        }
+        let rules = Rules {
+            refuses_changed: !args.skip_changed,
+            spares_leased: !args.include_leased,
+            lease_ttl_s: args.grant_leases,
+            is_dry_run: args.dry_run,
+            shows_values: args.diff,
+            ..Rules::of(Basis::Undo(self.revisions))
+        };
+        let before = self.keys_before(terminal).await?;
+        let Some(name) = &args.by else {
+            return Ok(Plan::new(self.client, before, current, Some(self.all_changes().await?), rules).await?);
+        };
+        let changes = self.authored_changes(name, current.revision()).await?;
+        let unknown = Some(changes.by.unknown).filter(|unknown| unknown.changes > 0);
+        if let Some(unknown) = unknown {
+            let origin = if self.chain.is_some() { Origin::Backup } else { Origin::Cluster };
+            let reason = authors::explain_unknown(unknown, origin);
+            terminal.note(&format!("warning: the undo may miss changes by {name}: {reason}"));
+        }
+        let Some(author) = changes.by.author().map_err(Error::Author)?.cloned() else {
+            return Err(UndoError::NoChangeBy { name: name.to_string(), revisions: self.revisions }.into());
+        };
+        let mut plan = Plan::new(self.client, before, current, Some(changes.of(&author)?), rules).await?;
+        (plan.tally.author, plan.tally.unknown_authors) = (Some(author), unknown);
+        Ok(plan)
     }
-    let mut changes = LastChanges::default();
-    let window = args.revisions.window();
-    history::of_chain(path, &stored.access, selection, window, |it| changes.add(it, selection))?;
-    Ok((before, changes))
+
+    async fn keys_before(&self, terminal: &mut Terminal<'_>) -> Result<Rows<'a>, CliError> {
+        let (revision, selection) = (self.revisions.before(), self.selection.clone());
+        let Some(chain) = &self.chain else {
+            return Ok(Rows::of_cluster(self.client, selection, At::Revision(revision).into()).await?);
+        };
+        let source =
+            chain.open(terminal, Some(revision.0), None, Part::Keys(&|key| selection.contains(key)))?;
+        let before = Rows::of_backup(&source, selection)?;
+        // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer to
+        // different changes, because it is from another cluster, or from before a recovery gave this cluster a
+        // new ID.
+        if before.cluster_id != self.client.cluster_id() {
+            return Err(CliError::ForeignChain { path: chain.path.to_owned() });
+        }
+        Ok(before)
+    }
+
+    async fn all_changes(&self) -> Result<LastChanges, Error> {
+        let (selection, window) = (&self.selection, self.revisions.window());
+        let mut changes = LastChanges::default();
+        if let Some(chain) = &self.chain {
+            history::of_chain(chain.path, &chain.access, selection, window, |it| changes.add(it, selection))?;
+            return Ok(changes);
+        }
+        for range in selection.ranges() {
+            history::of_cluster(self.client, range, window, false, |it| changes.add(it, selection)).await?;
+        }
+        Ok(changes)
+    }
+
+    /// Reads all changes from the start of the range up to the revision `newest`. A chain is some seconds behind,
+    /// so the cluster's history supplies the rest.
+    async fn authored_changes(&self, name: &AuthorName, newest: Revision) -> Result<AuthoredChanges, Error> {
+        let (selection, last) = (&self.selection, self.revisions.last);
+        let mut changes = AuthoredChanges::new(self.revisions, ByAuthor::new(name.clone()));
+        let mut read = self.revisions.before();
+        if let Some(chain) = &self.chain {
+            let window = Window { after: Some(read), through: None };
+            let add = |event| changes.add(event, selection);
+            read = read.max(history::of_chain(chain.path, &chain.access, selection, window, add)?);
+        }
+        for (after, through, keys_only) in [(read, last, false), (read.max(last), newest, true)] {
+            let Some(window) = Revisions::after(after, through).map(Revisions::window) else { continue };
+            for range in selection.ranges() {
+                let add = |event| changes.add(event, selection);
+                let shown = history::of_cluster(self.client, range, window, keys_only, add).await?;
+                shown.ok_or(AuthorError::NotRecorded)?;
+            }
+        }
+        Ok(changes)
+    }
 }
 
 /// Adapts an error's advice to `aspen undo`. Some errors are shared with other commands, and their usual
 /// advice does not fit the flags of `aspen undo`.
-fn explain(error: CliError, revisions: Revisions) -> CliError {
+fn explain(error: CliError, revisions: Option<Revisions>, args: &UndoArgs) -> CliError {
+    let is_by_author_from_chain = args.by.is_some() && args.backup.is_some();
     let action = match &error {
+        CliError::Client(error) if error.code() == "compacted" && is_by_author_from_chain => UNTIL_NOW_ACTION,
+        CliError::Backup(Error::RevisionsMissing { .. }) if is_by_author_from_chain => UNTIL_NOW_ACTION,
         CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,
         CliError::Client(error) if error.code() == "permission_denied" => PERMISSION_ACTION,
         CliError::Backup(Error::Chain(SingleBackup { .. } | NotCovered { .. } | Broken { .. })) => {
@@ -117,5 +185,13 @@ fn explain(error: CliError, revisions: Revisions) -> CliError {
         CliError::Backup(Error::RevisionNotReached { .. }) => NOT_REACHED_ACTION,
         _ => return error,
     };
-    CliError::CannotUndo { revisions, action, source: Box::new(error) }
+    match (revisions, error) {
+        (Some(revisions), error) => CliError::CannotUndo { revisions, action, source: Box::new(error) },
+        (None, mut error) => {
+            if let CliError::Client(ClientError::Refused { error, .. }) = &mut error {
+                action.clone_into(&mut error.action);
+            }
+            error
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //! The changes are sorted by key, joined with an earlier state of the keys, and sorted back. A long history
 //! therefore needs neither a read for each change nor memory for each key.
 
-use aspen_model::{KeyValue, Revision};
+use aspen_model::{Author, KeyValue, Revision};
 use bytes::Bytes;
 use prost::Message;
 
@@ -27,18 +27,30 @@ pub struct Change {
     /// The position of the change in the listing.
     #[prost(uint64, tag = "5")]
     number: u64,
+    #[prost(bytes = "vec", tag = "6")]
+    stored_author: Vec<u8>,
 }
 
 impl Change {
-    pub fn new(row: KeyValue, time_ms: Option<u64>) -> Self {
-        Self { row, time_ms, ..Self::default() }
+    pub fn new(row: KeyValue, time_ms: Option<u64>, author: Option<&Author>) -> Self {
+        Self {
+            row,
+            time_ms,
+            stored_author: author.map(Author::to_bytes).unwrap_or_default(),
+            ..Self::default()
+        }
     }
 
-    fn to_row(&self) -> KeyValue {
+    /// Who made the change, if that is known.
+    pub fn author(&self) -> Option<Author> {
+        Author::from_bytes(&self.stored_author)
+    }
+
+    pub(crate) fn to_row(&self) -> KeyValue {
         KeyValue { value: self.encode_to_vec().into(), ..self.row.clone() }
     }
 
-    fn pop(spooled: &mut Spooled) -> Result<Option<Self>, Error> {
+    pub(crate) fn pop(spooled: &mut Spooled) -> Result<Option<Self>, Error> {
         Ok(spooled.pop()?.map(|row| Self::decode(row.value).expect("this process has encoded the change")))
     }
 }

@@ -6,14 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_client::KvClient;
 use aspen_model::limits::RequestLimits;
-use aspen_model::{KeyValue, Revision};
+use aspen_model::{Author, KeyValue, Revision};
 use bytes::Bytes;
 use prost::Message;
 
 use super::leases::Leases;
-use super::revisions::{LastChanges, Revisions};
-use super::rules::{Action, Basis, Rules, decide_undo};
+use super::revisions::Revisions;
+use super::rules::{Action, Basis, Rules, decide_undone};
+use super::undone::{LastChanges, LaterWrite, Undone};
 use crate::error::Error;
+use crate::history::Count;
 use crate::progress::key_counter;
 use crate::rows::Rows;
 use crate::selection::Selector;
@@ -34,6 +36,8 @@ pub struct Change {
     pub current_value: Option<Bytes>,
     /// The lease to restore. In a dry run, it is the lease that the key has now.
     pub lease: i64,
+    /// The write for which an undo by author keeps the key.
+    pub later: Option<LaterWrite>,
     /// The key's `mod_revision` in the cluster when the plan was made, or 0 if the key did not exist. The
     /// change is written only if the key still has this revision.
     pub(super) seen_revision: i64,
@@ -49,20 +53,23 @@ struct SpooledChange {
     value: Option<Bytes>,
     #[prost(bytes = "bytes", optional, tag = "3")]
     current_value: Option<Bytes>,
+    #[prost(message, optional, tag = "4")]
+    later: Option<LaterWrite>,
 }
 
 impl Change {
     fn into_row(self) -> KeyValue {
-        let Self { action, key, value, current_value, lease, seen_revision } = self;
-        let value = SpooledChange { action: action as i64, value, current_value }.encode_to_vec().into();
+        let Self { action, key, value, current_value, lease, later, seen_revision } = self;
+        let value =
+            SpooledChange { action: action as i64, value, current_value, later }.encode_to_vec().into();
         KeyValue { key, value, lease, mod_revision: seen_revision, ..KeyValue::default() }
     }
 
     fn from_row(KeyValue { key, value, lease, mod_revision, .. }: KeyValue) -> Self {
-        let SpooledChange { action, value, current_value } =
+        let SpooledChange { action, value, current_value, later } =
             SpooledChange::decode(value).expect("this process has encoded the change");
         let action = Action::ALL.into_iter().find(|it| *it as i64 == action).expect("all actions are listed");
-        Self { action, key, value, current_value, lease, seen_revision: mod_revision }
+        Self { action, key, value, current_value, lease, later, seen_revision: mod_revision }
     }
 }
 
@@ -106,6 +113,12 @@ pub struct Tally {
     /// The range of revisions that this command has written. It is `None` if the command wrote nothing, or if
     /// another client wrote between two of its writes.
     pub own_revisions: Option<Revisions>,
+    /// The author whose changes an undo by author takes back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
+    /// The changes that an undo by author has left in place because their author is unknown, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown_authors: Option<Count>,
 }
 
 impl Tally {
@@ -141,6 +154,8 @@ pub struct Plan {
     pub neighbours: Option<(Bytes, u64)>,
     /// The first key that makes an undo fail, because a later revision has written it again.
     pub refused_key: Option<Bytes>,
+    /// The later write of `refused_key`, if the plan has read it.
+    pub refused_by: Option<LaterWrite>,
     /// Whether a key to be written has a lease or gets one. An undo of those writes must then include such
     /// keys.
     pub writes_leased: bool,
@@ -177,6 +192,7 @@ impl Plan {
             unmatched: selection.selectors.clone(),
             neighbours: None,
             refused_key: None,
+            refused_by: None,
             writes_leased: false,
             size: Size::default(),
             changes: Spool::default().finish()?,
@@ -189,8 +205,8 @@ impl Plan {
         old.progress = key_counter("compare");
         current.progress = old.progress.clone();
         while let Some(pair) = next_pair(&mut old, &mut current, last_changes.as_mut()).await? {
-            let decision = match &pair.last {
-                Some(last) => Some(decide_undo(pair.old.as_ref(), last, pair.now.as_ref())),
+            let decision = match &pair.undone {
+                Some(undone) => Some(decide_undone(pair.old.as_ref(), undone, pair.now.as_ref())),
                 None => rules.decide(pair.old.as_ref(), pair.now.as_ref(), began),
             };
             let Some(action) = decision else { continue };
@@ -218,6 +234,7 @@ impl Plan {
                 value: pair.old.map(|row| row.value),
                 current_value: pair.now.filter(|_| rules.shows_values).map(|row| row.value),
                 lease: if rules.is_dry_run { now.lease } else { old.lease },
+                later: pair.undone.and_then(|undone| undone.later).filter(|_| action == Action::KeepChanged),
                 seen_revision: now.mod_revision,
             };
             plan.add(change, rules.rank(&old), &mut spool)?;
@@ -246,13 +263,15 @@ impl Plan {
     /// recorded in `refused_key`.
     pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         *self.tally.counts.entry(action).or_default() += 1;
-        if self.rules.refuses_changed && matches!(action, Action::KeepChanged | Action::Conflict) {
-            self.refused_key.get_or_insert_with(|| change.key.clone());
+        let is_changed = matches!(action, Action::KeepChanged | Action::Conflict);
+        if self.rules.refuses_changed && is_changed && self.refused_key.is_none() {
+            (self.refused_key, self.refused_by) = (Some(change.key.clone()), change.later.clone());
         }
         if !self.rules.is_undo() || self.rules.is_dry_run || action.writes() || action == Action::Unchanged {
             return Ok(());
         }
-        let named = Change { action, key: change.key.clone(), value: None, current_value: None, ..*change };
+        let (key, later) = (change.key.clone(), change.later.clone());
+        let named = Change { action, key, value: None, current_value: None, later, ..*change };
         self.left_out.push(0, &named.into_row())
     }
 
@@ -284,8 +303,8 @@ struct Pair {
     key: Bytes,
     old: Option<KeyValue>,
     now: Option<KeyValue>,
-    /// In an undo, this is the key's last change in the undone revisions.
-    last: Option<KeyValue>,
+    /// In an undo, these are the key's changes in the undone revisions.
+    undone: Option<Undone>,
 }
 
 /// Returns the next key to compare, with its old and its current row. For an undo, that is the next key of
@@ -296,16 +315,19 @@ async fn next_pair(
     last_changes: Option<&mut Spooled>,
 ) -> Result<Option<Pair>, Error> {
     if let Some(last_changes) = last_changes {
-        let Some(last) = last_changes.pop()? else { return Ok(None) };
-        let key = last.key.clone();
-        let old = old.seek(&key).await?;
+        let Some(mut undone) = Undone::pop(last_changes)? else { return Ok(None) };
+        let key = undone.last.as_ref().expect("an undo covers only keys with a selected change").key.clone();
+        let old = match undone.preceding.take() {
+            Some(row) => (row.version != 0).then_some(row),
+            None => old.seek(&key).await?,
+        };
         let now = current.seek(&key).await?;
-        return Ok(Some(Pair { key, old, now, last: Some(last) }));
+        return Ok(Some(Pair { key, old, now, undone: Some(undone) }));
     }
     let (old, current) = (old.page().await?, current.page().await?);
     let order = old.front().zip(current.front()).map_or(Ordering::Equal, |(old, now)| old.key.cmp(&now.key));
     let old = if order.is_le() { old.pop_front() } else { None };
     let now = if order.is_ge() { current.pop_front() } else { None };
     let key = old.as_ref().or(now.as_ref()).map(|row| row.key.clone());
-    Ok(key.map(|key| Pair { key, old, now, last: None }))
+    Ok(key.map(|key| Pair { key, old, now, undone: None }))
 }

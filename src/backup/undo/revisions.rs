@@ -1,15 +1,11 @@
-//! The range of revisions that `aspen undo` reverts, and the last change that those revisions made to each
-//! key.
+//! The range of revisions that `aspen undo` reverts.
 
 use std::fmt;
 use std::str::FromStr;
 
 use aspen_model::Revision;
 
-use crate::error::Error;
-use crate::history::{Event, Window};
-use crate::selection::Selection;
-use crate::spool::Spool;
+use crate::history::Window;
 
 /// A range of revisions, written `7` or `7..9`. Both ends are included, and neither is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -19,6 +15,11 @@ pub struct Revisions {
 }
 
 impl Revisions {
+    /// The revisions after `before`, up to and including `last`. Returns `None` if there are none.
+    pub fn after(before: Revision, last: Revision) -> Option<Self> {
+        (before < last).then(|| Self { first: before.next(), last })
+    }
+
     /// The revision just before this range. An undo of the range restores keys to their state at that
     /// revision.
     pub fn before(self) -> Revision {
@@ -51,21 +52,6 @@ impl FromStr for Revisions {
             [Ok(first), Ok(last)] if first > last => Err("the earlier revision must come first"),
             [Ok(first), Ok(last)] if first.0 > 0 => Ok(Self { first, last }),
             _ => Err("it must be a revision such as 7, or a range such as 7..9; `aspen history` lists them"),
-        }
-    }
-}
-
-/// Collects the last change that a range of revisions made to each key.
-#[derive(Default)]
-pub struct LastChanges(pub(super) Spool);
-
-impl LastChanges {
-    /// Records a change if its key is in `selection`. The changes of one key must be added oldest first,
-    /// because each replaces the previous one.
-    pub fn add(&mut self, event: Event, selection: &Selection) -> Result<(), Error> {
-        match event {
-            Event::Change { row, .. } if selection.contains(&row.key) => self.0.push(0, &row),
-            _ => Ok(()),
         }
     }
 }

@@ -4,6 +4,7 @@ use aspen_model::{KeyValue, Revision};
 use serde::Serialize;
 
 use super::revisions::Revisions;
+use super::undone::Undone;
 
 /// What a restore or an undo does with a key. The variant names appear in the JSON output, so they must stay
 /// stable.
@@ -179,7 +180,7 @@ impl Rules {
 /// value, because the client that sent it relies on that value. Equal revisions do not prove that the key is
 /// unchanged, so the values are compared too: a full restore from another cluster's backup can bring in a key
 /// with the same revision.
-pub(super) fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Option<&KeyValue>) -> Action {
+fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Option<&KeyValue>) -> Action {
     let left = (last.version != 0).then_some((last.mod_revision, content(last)));
     match (before, now) {
         _ if before.map(content) == now.map(content) => Action::Unchanged,
@@ -187,6 +188,16 @@ pub(super) fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Optio
         (None, _) => Action::Delete,
         (_, None) => Action::Create,
         _ => Action::Overwrite,
+    }
+}
+
+/// Like [`decide_undo`], but also leaves the key alone if `undone` names a later write. The rows alone do not
+/// show every such write: a key may have been created and deleted again.
+pub(super) fn decide_undone(before: Option<&KeyValue>, undone: &Undone, now: Option<&KeyValue>) -> Action {
+    let last = undone.last.as_ref().expect("an undo covers only keys with a selected change");
+    match decide_undo(before, last, now) {
+        action if action.writes() && undone.later.is_some() => Action::KeepChanged,
+        action => action,
     }
 }
 

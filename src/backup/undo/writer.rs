@@ -227,6 +227,7 @@ pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }:
         value: Some(value),
         current_value: None,
         lease: 0,
+        later: None,
         seen_revision: i64::MAX,
     };
     let probe =

@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aspen_backup::history::AuthorName;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::backup::SourceArgs;
@@ -39,7 +40,8 @@ pub struct StateArgs {
     /// Read at this revision
     #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
-    /// Read as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    /// Read as of the start of this second, such as 14:05 (today, in this machine's zone),
+    /// 2026-03-01T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME", conflicts_with_all = ["rev", "stale"])]
     pub at: Option<Moment>,
     /// Serializable read: use the node's local data, which needs no quorum but may be out of date
@@ -130,8 +132,8 @@ pub struct RangeArgs {
 /// Arguments of `aspen history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
-    /// The key, or the prefix [default: all keys, if you pass a period or --limit]
-    #[arg(required_unless_present_any = ["named_key", "from", "since", "rev", "at", "limit"])]
+    /// The key, or the prefix [default: all keys, if you pass a period, --by, --summary or --limit]
+    #[arg(required_unless_present_any = ["named_key", "from", "since", "rev", "at", "limit", "by", "summary"])]
     pub key: Option<OsString>,
     /// Another way to pass the key, as in `aspen undo`
     #[arg(long = "key", value_name = "KEY", conflicts_with_all = ["key", "prefix"])]
@@ -144,13 +146,13 @@ pub struct HistoryArgs {
     pub from: Option<u64>,
     /// Start at this time, such as 14:05 (today, in this machine's zone), 2026-03-01T12:00:00Z, or 10m for
     /// ten minutes ago
-    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = Moment::or_time_of_day)]
+    #[arg(long, value_name = "TIME", conflicts_with = "from")]
     pub since: Option<Moment>,
     /// Stop at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub rev: Option<u64>,
     /// Stop at the start of this second
-    #[arg(long, value_name = "TIME", conflicts_with = "rev", value_parser = Moment::or_time_of_day)]
+    #[arg(long, value_name = "TIME", conflicts_with = "rev")]
     #[arg(visible_alias = "until")]
     pub at: Option<Moment>,
     /// Leave the values out
@@ -162,6 +164,18 @@ pub struct HistoryArgs {
     /// Show what each change did to the value: - marks the lines that it removed, and + those that it added
     #[arg(long, conflicts_with = "keys_only")]
     pub diff: bool,
+    /// With --diff, show the changed fields of JSON values instead of their lines, as on a terminal
+    #[arg(long, requires = "diff")]
+    pub fields: bool,
+    /// Show who made each change, as on a terminal
+    #[arg(long)]
+    pub authors: bool,
+    /// List only the changes of this author, such as web, client:web, user:web, node-token or expiry
+    #[arg(long, value_name = "NAME")]
+    pub by: Option<AuthorName>,
+    /// Count the changes by author and prefix, instead of listing them
+    #[arg(long, conflicts_with_all = ["diff", "fields", "limit"])]
+    pub summary: bool,
     /// A backup in place of the cluster.
     #[command(flatten)]
     pub offline: OfflineArgs,

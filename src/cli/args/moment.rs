@@ -1,4 +1,5 @@
-//! The argument of `--at`: a time with its zone, or a duration before now.
+//! The argument of `--at`, `--since` and `--until`: a time with its zone, a time of day, or a duration before
+//! now.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -25,17 +26,15 @@ impl Moment {
             Self::Ago(ago) => now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         })
     }
+}
 
-    /// Parses a moment, or a time of day such as `14:05`. That means today in this machine's zone, or in UTC
-    /// if it ends with `Z`. Commands that write do not accept it, because the user may have meant another
-    /// zone.
-    pub(super) fn or_time_of_day(text: &str) -> Result<Self, &'static str> {
-        let now = Local::now();
-        let today = match text.strip_suffix('Z') {
-            Some(text) => parse_time_of_day(text).map(|time| on_day(&now.to_utc(), time)),
-            None => parse_time_of_day(text).map(|time| on_day(&now, time)),
-        };
-        today.unwrap_or_else(|| text.parse())
+/// Parses a time of day such as `14:05`, which means today in this machine's zone, or in UTC if it ends with
+/// `Z`. Returns `None` if the text has another form.
+fn today(text: &str) -> Option<Result<Moment, &'static str>> {
+    let now = Local::now();
+    match text.strip_suffix('Z') {
+        Some(text) => parse_time_of_day(text).map(|time| on_day(&now.to_utc(), time)),
+        None => parse_time_of_day(text).map(|time| on_day(&now, time)),
     }
 }
 
@@ -58,6 +57,9 @@ impl FromStr for Moment {
         if let Some(ago) = duration::parse(text) {
             return Ok(Self::Ago(ago));
         }
+        if let Some(moment) = today(text) {
+            return moment;
+        }
         match parse_time_ms(text) {
             Some(time_ms) => Ok(Self::At(time_ms)),
             // The text is a valid time, but has no time zone. Refuse it, because a guessed zone could be
@@ -65,7 +67,9 @@ impl FromStr for Moment {
             None if parse_time_ms(&format!("{text}Z")).is_some() => {
                 Err("the time has no zone: append Z for UTC, or an offset such as +02:00")
             }
-            None => Err("expected a time such as 2026-03-01T12:00:00Z, or a duration before now such as 10m"),
+            None => Err(
+                "expected a time such as 14:05 or 2026-03-01T12:00:00Z, or a duration before now such as 10m",
+            ),
         }
     }
 }
@@ -100,10 +104,10 @@ mod tests {
             assert_eq!(on_day(&now, parse_time_of_day(text).unwrap()), meant.parse::<Moment>());
         }
         for text in ["14:05", "14:05:30Z", "10m", "2026-03-01T12:00Z"] {
-            assert!(Moment::or_time_of_day(text).is_ok(), "{text}");
+            assert!(text.parse::<Moment>().is_ok(), "{text}");
         }
         for text in ["25:00", "14", "14:05pm"] {
-            assert!(Moment::or_time_of_day(text).is_err(), "{text}");
+            assert!(text.parse::<Moment>().is_err(), "{text}");
         }
     }
 

@@ -32,8 +32,8 @@ pub struct RestoreArgs {
     /// Which keys to restore. A full restore has no selectors.
     #[command(flatten)]
     pub keys: SelectorArgs,
-    /// Restore the state of the history or the chain at this time, such as 2026-03-01T12:00:00Z, or 10m for
-    /// ten minutes ago
+    /// Restore the state of the history or the chain at this time, such as 14:05 (today, in this machine's
+    /// zone), 2026-03-01T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME")]
     pub at: Option<Moment>,
     /// Restore the state of the history or the chain at this revision

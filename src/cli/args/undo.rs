@@ -2,16 +2,21 @@
 
 use std::path::PathBuf;
 
+use aspen_backup::history::AuthorName;
 use aspen_backup::undo::Revisions;
 use clap::Args;
 
 use super::backup::SourceArgs;
+use super::moment::Moment;
 use super::restore::SelectorArgs;
 
 pub(super) const HELP: &str = "\
 Each key that the revisions changed gets the value that it had before them, or is deleted if it did not
-exist. A range covers the writes of all clients, so preview it. If one of the keys was written since, nothing is
+exist. Without --by, a range covers the writes of all clients, so preview it. If one of the keys was written since, nothing is
 changed, and the exit code is 1. The undo is atomic if it fits into one write; otherwise it says so, and can be repeated.
+
+With --by, only that author's changes are taken back. A key counts as written since if anyone else wrote it after
+the first of those changes, even inside the range.
 
 Keys that have or had a lease, such as locks, elections and registrations, are listed and left alone.
 
@@ -19,14 +24,25 @@ Examples:
   aspen history --prefix config/ --since 10m
   aspen undo 162 --dry-run --diff
   aspen undo 162
+  aspen undo --by cleaner --since 14:00 --until 14:10
   aspen undo 162..170 --prefix config/ --backup chain/";
 
 /// Arguments of `aspen undo`.
 #[derive(Debug, Args)]
 pub struct UndoArgs {
     /// The revision to take back, or FIRST..LAST, which includes both ends
-    #[arg(value_name = "REVISION")]
-    pub revisions: Revisions,
+    #[arg(value_name = "REVISION", required_unless_present = "since", conflicts_with_all = ["since", "until"])]
+    pub revisions: Option<Revisions>,
+    /// Take back only the changes of this author, such as web, client:web, user:web or node-token
+    #[arg(long, value_name = "NAME")]
+    pub by: Option<AuthorName>,
+    /// With --by, take back the changes from this time on, such as 14:05 (today, in this machine's zone),
+    /// 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", requires = "by")]
+    pub since: Option<Moment>,
+    /// With --since, stop at the start of this second [default: now]
+    #[arg(long, value_name = "TIME", requires = "since")]
+    pub until: Option<Moment>,
     /// Which keys to undo. Without selectors, all are.
     #[command(flatten)]
     pub keys: SelectorArgs,

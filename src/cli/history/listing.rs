@@ -6,14 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use aspen_backup::history::{Change, Event, PreviousValues, Window};
+use aspen_backup::Error;
+use aspen_backup::history::{ByAuthor, Change, Count, Event, PreviousValues, Queue, Window};
 use aspen_backup::rows::Rows;
-use aspen_model::Revision;
 use aspen_model::json::PastChangeForm;
+use aspen_model::{Author, AuthorKind, Revision};
 use bytes::Bytes;
+use chrono::{DateTime, Local, SecondsFormat};
 use serde::Serialize;
 
+use super::authors::{self, Origin};
 use super::start_values::KEYS_MAX_COUNT;
+use super::summary::Summary;
 use crate::args::{HistoryArgs, Moment};
 use crate::colour::{BAD, FAINT, GOOD};
 use crate::diff;
@@ -23,8 +27,16 @@ use crate::output::{Encoded, Leased, Terminal, cell, readable, time_of};
 pub(super) struct Listing<'a, 't> {
     pub(super) terminal: &'a mut Terminal<'t>,
     pub(super) args: &'a HistoryArgs,
-    /// The number of changes that were found, including those that `--limit` leaves out.
-    pub(super) count: usize,
+    /// The selected changes, including those that `--limit` leaves out.
+    pub(super) count: Count,
+    pub(super) by: Option<ByAuthor>,
+    pub(super) origin: Origin,
+    /// The selected changes whose author is unknown.
+    unknown: Count,
+    has_hidden_authors: bool,
+    summary: Option<Summary>,
+    /// With `--by`, the changes are held here, because a later one may show that the name is ambiguous.
+    of_author: Queue,
     pub(super) has_leases: bool,
     pub(super) lacks_times: bool,
     has_cut_values: bool,
@@ -46,17 +58,26 @@ pub(super) struct Listing<'a, 't> {
 struct ChangeForm {
     #[serde(flatten)]
     change: PastChangeForm,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    author: Option<Author>,
     /// The field is null if the key did not exist, and absent if its value is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     old_value: Option<Option<String>>,
 }
 
 impl<'a, 't> Listing<'a, 't> {
-    pub(super) fn new(terminal: &'a mut Terminal<'t>, args: &'a HistoryArgs) -> Self {
+    /// Creates the listing of the key or the prefix `selected`.
+    pub(super) fn new(terminal: &'a mut Terminal<'t>, args: &'a HistoryArgs, selected: &[u8]) -> Self {
         Self {
             terminal,
             args,
-            count: 0,
+            count: Count::default(),
+            by: args.by.clone().map(ByAuthor::new),
+            origin: if args.offline.backup.is_some() { Origin::Backup } else { Origin::Cluster },
+            unknown: Count::default(),
+            has_hidden_authors: false,
+            summary: args.summary.then(|| Summary::below(selected)),
+            of_author: Queue::default(),
             has_leases: false,
             lacks_times: false,
             has_cut_values: false,
@@ -71,10 +92,10 @@ impl<'a, 't> Listing<'a, 't> {
 
     pub(super) fn begin(&mut self, window: Window) {
         self.complete_after = window.after.unwrap_or_default();
-        // The listing is in UTC, whereas a time of day is taken in this machine's zone.
+        // A time of day is taken in this machine's zone, which may not be the one that the user has in mind.
         for (verb, moment) in [("starts", self.args.since), ("ends", self.args.at)] {
             if let Some(Moment::At(time_ms)) = moment {
-                self.remark(&format!("the period {verb} at {}", time_of(time_ms)));
+                self.remark(&format!("the period {verb} at {}", self.time(time_ms)));
             }
         }
         if window.through.is_some_and(|through| through < self.complete_after) {
@@ -86,21 +107,38 @@ impl<'a, 't> Listing<'a, 't> {
         match event {
             Event::Start(Revision(0 | 1)) => {}
             Event::Start(revision) => self.skip_to(revision),
-            Event::Change { mut row, time_ms } => {
-                self.count += 1;
+            Event::Change { mut row, time_ms, author } => {
                 if self.args.keys_only {
                     row.value.clear();
                 }
-                let change = Change::new(row, time_ms);
-                if self.args.diff {
-                    if self.changed_keys.len() <= KEYS_MAX_COUNT {
-                        self.changed_keys.insert(change.row.key.clone());
-                    }
-                    self.previous.add(change)?;
-                } else {
-                    self.print_or_hold(change)?;
-                }
+                self.add_change(Change::new(row, time_ms, author.as_ref()), author)?;
             }
+        }
+        Ok(())
+    }
+
+    fn add_change(&mut self, change: Change, author: Option<Author>) -> Result<(), CliError> {
+        let revision = Revision::from(change.row.mod_revision);
+        if self.by.as_mut().is_some_and(|by| !by.add(revision, author.as_ref())) {
+            // The change may have written the value that a selected change has replaced.
+            return if self.args.diff { Ok(self.previous.add(change)?) } else { Ok(()) };
+        }
+        self.count.add(revision);
+        match &author {
+            Some(author) => self.has_hidden_authors |= author.kind == AuthorKind::Hidden,
+            None => self.unknown.add(revision),
+        }
+        if let Some(summary) = &mut self.summary {
+            summary.add(&change.row, author);
+        } else if self.args.diff {
+            if self.changed_keys.len() <= KEYS_MAX_COUNT {
+                self.changed_keys.insert(change.row.key.clone());
+            }
+            self.previous.add(change)?;
+        } else if self.by.is_some() {
+            self.of_author.push(&change)?;
+        } else {
+            self.print_or_hold(change)?;
         }
         Ok(())
     }
@@ -121,11 +159,19 @@ impl<'a, 't> Listing<'a, 't> {
 
     /// The revision whose keys [`Self::print_held`] needs, if it needs any.
     pub(super) fn start_of_diff(&self) -> Option<Revision> {
-        (self.args.diff && self.count > 0 && self.complete_after > Revision(0)).then_some(self.complete_after)
+        (self.args.diff && self.count.changes > 0 && self.complete_after > Revision(0))
+            .then_some(self.complete_after)
     }
 
-    /// Prints the changes that were held for `--diff` or `--limit`.
+    /// Prints the changes that were held for `--by`, `--diff` or `--limit`, or their summary.
     pub(super) async fn print_held(&mut self, start: Option<Rows<'_>>) -> Result<(), CliError> {
+        if let Some(by) = &self.by {
+            by.author().map_err(Error::Author)?;
+        }
+        if let Some(summary) = &self.summary {
+            return summary.print(self.terminal);
+        }
+        std::mem::take(&mut self.of_author).list(|change| self.print_or_hold(change))?;
         let previous = std::mem::take(&mut self.previous);
         previous.list(start, |change| self.print_or_hold(change)).await?;
         while let Some(change) = self.newest.pop_front() {
@@ -140,6 +186,9 @@ impl<'a, 't> Listing<'a, 't> {
         {
             change.previous = Some(value);
         }
+        if self.args.by.as_ref().is_some_and(|name| !change.author().is_some_and(|it| name.matches(&it))) {
+            return Ok(());
+        }
         let Some(limit) = self.args.limit else { return self.print(&change) };
         if self.newest.len() == limit.get() {
             self.newest.pop_front();
@@ -153,7 +202,7 @@ impl<'a, 't> Listing<'a, 't> {
             return self.print_json(change);
         }
         let row = &change.row;
-        let time = change.time_ms.map_or_else(|| "-".to_owned(), time_of);
+        let time = change.time_ms.map_or_else(|| "-".to_owned(), |time_ms| self.time(time_ms));
         let kind = if row.version == 0 { (BAD, "delete") } else { (GOOD, "put   ") };
         let has_cell = !self.args.diff && !row.value.is_empty();
         let value = if has_cell { format!("  {}", cell(&row.value)) } else { String::new() };
@@ -161,8 +210,27 @@ impl<'a, 't> Listing<'a, 't> {
         self.has_leases |= row.lease != 0;
         self.lacks_times |= change.time_ms.is_none();
         let rest = format!("  {}{value}", readable(&row.key));
-        self.terminal.highlighted(&format!("{time:20}  {}  ", row.mod_revision), kind, &rest)?;
+        let mut start = format!("{time:20}  {}  ", row.mod_revision);
+        if self.shows_authors() {
+            start += &format!("{:18}  ", authors::shown(change.author().as_ref()));
+        }
+        self.terminal.highlighted(&start, kind, &rest)?;
         if self.args.diff { self.print_diff(change) } else { Ok(()) }
+    }
+
+    /// A pipe gets the column of authors only on request, because scripts count its columns.
+    fn shows_authors(&self) -> bool {
+        self.terminal.is_interactive || self.terminal.is_json() || self.args.authors || self.args.summary
+    }
+
+    /// A terminal shows a time in the zone in which a time of day is read, and a pipe in UTC.
+    fn time(&self, time_ms: u64) -> String {
+        match i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis) {
+            Some(time) if self.terminal.is_interactive => {
+                time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Secs, true)
+            }
+            _ => time_of(time_ms),
+        }
     }
 
     fn print_diff(&mut self, change: &Change) -> Result<(), CliError> {
@@ -173,7 +241,8 @@ impl<'a, 't> Listing<'a, 't> {
         } else if old == new {
             self.terminal.highlighted("", (FAINT, "@@ the same value"), "")?;
         }
-        if old == new { Ok(()) } else { diff::print(self.terminal, old, new) }
+        let print = if self.args.fields { diff::print_fields } else { diff::print };
+        if old == new { Ok(()) } else { print(self.terminal, old, new) }
     }
 
     fn print_json(&mut self, change: &Change) -> Result<(), CliError> {
@@ -181,6 +250,7 @@ impl<'a, 't> Listing<'a, 't> {
             let previous = change.previous.as_ref().map(|it| encoding.encode(it, &"value")).transpose()?;
             Ok(ChangeForm {
                 change: PastChangeForm::new(&change.row, change.time_ms, encoding)?,
+                author: change.author(),
                 old_value: change.is_previous_known.then_some(previous),
             })
         })?;
@@ -189,9 +259,16 @@ impl<'a, 't> Listing<'a, 't> {
 
     /// Ends a successful listing, and says what it lacks.
     pub(super) fn conclude(&mut self) {
-        let count = self.count;
-        if let Some(limit) = self.args.limit.filter(|limit| limit.get() < count) {
+        let count = self.count.changes;
+        if let Some(limit) = self.args.limit.filter(|limit| (limit.get() as u64) < count) {
             self.warn(format!("--limit shows only the newest {limit} of {count} changes"));
+        }
+        if let Some(unknown) = self.by.as_ref().map(|by| by.unknown).filter(|it| it.changes > 0) {
+            self.warn(format!("--by may miss changes: {}", authors::explain_unknown(unknown, self.origin)));
+        }
+        let note = self.missing_authors();
+        if let Some(note) = &note {
+            self.remark(note);
         }
         if count == 0 {
             self.remark("no changes were found");
@@ -199,10 +276,22 @@ impl<'a, 't> Listing<'a, 't> {
         if self.has_cut_values {
             self.remark("long values are cut; add --diff to see what has changed in them");
         }
-        if self.terminal.is_json() && !self.warnings.is_empty() {
-            writeln!(self.terminal.stderr, "{}", serde_json::json!({ "warning": self.warnings.join("; ") }))
-                .ok();
+        // All remarks share one object, because scripts parse the whole standard error.
+        let warning = (!self.warnings.is_empty()).then(|| self.warnings.join("; "));
+        let fields = [("warning", warning), ("note", note)].into_iter();
+        let remarks: BTreeMap<_, _> = fields.filter_map(|(name, text)| Some((name, text?))).collect();
+        if self.terminal.is_json() && !remarks.is_empty() {
+            writeln!(self.terminal.stderr, "{}", serde_json::json!(remarks)).ok();
         }
+    }
+
+    /// Says why some of the printed changes have no name, if the listing shows authors.
+    fn missing_authors(&self) -> Option<String> {
+        let unknown = (self.unknown.changes > 0).then(|| authors::explain_unknown(self.unknown, self.origin));
+        let hidden = "the names of other authors are hidden, because you may not read the audit log";
+        let reasons =
+            Vec::from_iter(unknown.into_iter().chain(self.has_hidden_authors.then(|| hidden.to_owned())));
+        (self.shows_authors() && !reasons.is_empty()).then(|| reasons.join("; "))
     }
 
     fn warn(&mut self, text: String) {

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use aspen_backup::selection::Selector;
-use aspen_backup::undo::{Action, Basis, Change, Plan, Tally};
+use aspen_backup::undo::{Action, Basis, Change, Plan, Revisions, Tally};
 use aspen_client::KvClient;
 use aspen_model::key_count;
 use aspen_store::suggest::PLACEHOLDER;
@@ -15,7 +15,9 @@ use serde_json::json;
 use crate::diff;
 use crate::error::CliError;
 use crate::hints::{Reach, Words, quoted};
+use crate::history::authors;
 use crate::output::{Encoded, Terminal, readable};
+use crate::undo::error::{describe, to_json};
 
 /// Returns the two texts for an action: its label beside each key in the list, and its description in the
 /// summary.
@@ -61,10 +63,11 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
         let has_list = plan.rules.is_dry_run || plan.rules.is_undo();
         return if has_list { list_as_json(terminal, plan) } else { terminal.json(&plan.tally) };
     }
-    while let Some(Change { action, key, value, current_value, lease, .. }) = plan.pop()? {
+    while let Some(Change { action, key, value, current_value, lease, later, .. }) = plan.pop()? {
         let is_leased = plan.rules.basis == Basis::Export && lease != 0;
         let word = if is_leased { "keep leased" } else { texts(action, plan).0 };
-        terminal.line(&format!("{word:12}  {}", readable(&key)))?;
+        let reason = later.map(|later| format!("  ({})", describe(&later))).unwrap_or_default();
+        terminal.line(&format!("{word:12}  {}{reason}", readable(&key)))?;
         if plan.rules.shows_values && action.writes() {
             diff::print(terminal, current_value.as_deref(), value.as_deref())?;
         }
@@ -80,10 +83,13 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
 fn list_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     write!(terminal.stdout, r#"{{"differences":["#)?;
     let mut has_any = false;
-    while let Some(Change { action, key, value, current_value, .. }) = plan.pop()? {
+    while let Some(Change { action, key, value, current_value, later, .. }) = plan.pop()? {
         writeln!(terminal.stdout, "{}", if has_any { "," } else { "" })?;
         terminal.json_element(&Encoded::new(|encoding| {
             let mut form = json!({ "action": action, "key": encoding.encode(&key, &"key")? });
+            if let Some(later) = &later {
+                form["later_write"] = to_json(later);
+            }
             if plan.rules.shows_values {
                 let encode = |value: &Bytes| encoding.encode(value, &"value");
                 form["old_value"] = json!(current_value.as_ref().map(encode).transpose()?);
@@ -97,10 +103,18 @@ fn list_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliE
     Ok(writeln!(terminal.stdout, "{before}],{}", &json!(plan.tally).to_string()[1..])?)
 }
 
+/// Names what an undo takes back, as in "revisions 7..9 by client web".
+fn undone(plan: &Plan, revisions: Revisions) -> String {
+    match &plan.tally.author {
+        Some(author) => format!("{} by {}", revisions.describe(), authors::shown(Some(author))),
+        None => revisions.describe(),
+    }
+}
+
 fn prediction(plan: &Plan) -> String {
     let keys = key_count(plan.tally.changed());
     let what = match (plan.rules.basis, plan.tally.source_revision) {
-        (Basis::Undo(revisions), _) => format!("undo {} for {keys}", revisions.describe()),
+        (Basis::Undo(revisions), _) => format!("undo {} for {keys}", undone(plan, revisions)),
         (_, Some(source)) => format!("restore {keys} as of revision {source}"),
         (_, None) => of_import(&plan.tally, "import", "delete"),
     };
@@ -114,9 +128,9 @@ fn outcome(plan: &Plan) -> String {
     let how = format!("in {how}; the cluster went from revision {previous_revision} to {revision}");
     match (plan.rules.basis, source_revision, writes) {
         (Basis::Undo(revisions), _, 0) => {
-            format!("undid no keys of {}; nothing was changed", revisions.describe())
+            format!("undid no keys of {}; nothing was changed", undone(plan, revisions))
         }
-        (Basis::Undo(revisions), ..) => format!("undid {} for {keys} {how}", revisions.describe()),
+        (Basis::Undo(revisions), ..) => format!("undid {} for {keys} {how}", undone(plan, revisions)),
         (_, Some(source), 0) => format!("restored no keys of revision {source}; nothing was changed"),
         (_, Some(source), _) => format!("restored {keys} as of revision {source} {how}"),
         (_, None, 0) => "imported no keys; nothing was changed".to_owned(),

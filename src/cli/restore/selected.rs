@@ -22,6 +22,7 @@ use crate::hints::Reach;
 use crate::output::{Terminal, cell, readable};
 use crate::signals::Interrupts;
 use crate::stored::{Stored, warn_of_conversion};
+use crate::undo::error::UndoError;
 use crate::{kv, past};
 
 /// Restores the selected keys from the backup or backup chain `stored`. If that is `None`, they are restored
@@ -209,12 +210,11 @@ pub(crate) async fn carry_out(
         .and_then(|()| terminal.flush());
     let tally = &plan.tally;
     let count = tally.sum(&[Action::KeepChanged, Action::Conflict]);
-    match (too_large, plan.refused_key.as_deref().map(readable)) {
+    match (too_large, plan.refused_key.as_deref()) {
         (Some(key), _) => {
             Err(CliError::TooLargeToRestore { count: tally.counts[&Action::TooLarge], key: cell(&key) })
         }
-        (None, Some(key)) if tally.writes == 0 => Err(CliError::ChangedSince { count, key }),
-        (None, Some(key)) => Err(CliError::ChangedMeanwhile { count, key }),
+        (None, Some(key)) => Err(UndoError::refusal(plan, count, key).into()),
         _ if rules.is_dry_run => printed.map(|()| Exit::Done),
         // A conflict means that a client wrote the key while this command ran, so the key was kept. That is a
         // failure only with `--replace` or `--overwrite`. Without them, existing keys are kept anyway.

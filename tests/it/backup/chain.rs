@@ -67,6 +67,21 @@ impl Chain {
         })
     }
 
+    /// Like [`Self::changes`], in the format that has authors. They are all the client `web`.
+    fn changes_with_authors(&self, from: u64, to: u64) {
+        let path = self.stem.with_extension(format!("{}.{}.0.changes", label((from, from)), label((to, to))));
+        let file = File::create(path).unwrap();
+        let mut writer = ChangeWriter::begin_with_authors(file, self.id, position((from, from))).unwrap();
+        for revision in from + 1..=to {
+            let (put, deleted) = change(revision);
+            writer.revision(position((revision, revision))).unwrap();
+            writer.author(b"\x01web").unwrap();
+            writer.put(&row(&put, &revision.to_string(), revision)).unwrap();
+            deleted.iter().for_each(|key| writer.delete(key.as_bytes()).unwrap());
+        }
+        writer.finish(position((to, to)), None).unwrap();
+    }
+
     fn file(
         &self,
         from: At,
@@ -166,6 +181,20 @@ impl Site {
         }
         all
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_differ_only_in_their_authors_agree() {
+    let site = Site::start().await;
+    let chain = site.chain(1, (8, 8));
+    chain.changes_with_authors(8, 12);
+    chain.changes(8, 14);
+    chain.changes_with_authors(12, 17);
+    for revision in [10, 13, 17] {
+        site.restores(&format!("chains --rev {revision}"), revision, &[]);
+    }
+    let parts = ["12  put", "15  put", "between revisions 13 and 14 is unknown"];
+    assert!(!site.run("history --from 9 --by web --backup chains", 0, &parts).contains("13  put"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

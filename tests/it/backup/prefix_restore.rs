@@ -1,5 +1,6 @@
 //! `aspen restore --prefix`, and the commands that are built from its parts, against real nodes.
 
+mod authors;
 mod export;
 mod history;
 mod interrupted;
@@ -70,6 +71,19 @@ impl Store {
         for (key, value) in pairs.split(' ').map(|pair| pair.split_once('=').unwrap()) {
             self.node().put(key, value);
         }
+    }
+
+    /// Adds a client of all keys. Returns its token, which is also in the file `name`.
+    fn add_client(&self, name: &str) -> String {
+        let token = self.json(&format!("client add {name} --token"))["token"].as_str().unwrap().to_owned();
+        let mut file = tempfile::NamedTempFile::new_in(self.0.dir()).unwrap();
+        file.write_all(token.as_bytes()).unwrap();
+        file.persist(self.0.dir().join(name)).unwrap();
+        token
+    }
+
+    fn await_authors(&self) {
+        wait_until("revisions have authors", || self.node().get("/revision-authors").status == 200);
     }
 
     fn put_leased(&self, key: &str, lease: u64) {

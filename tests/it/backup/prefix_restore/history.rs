@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use super::Store;
-use crate::support::wait_until;
 
 /// Returns the changes, each as `[key, old value, value]`, and the standard error. An unknown old value is
 /// `"?"`.
@@ -54,7 +53,7 @@ async fn diff_uses_the_start_value_only_for_the_first_change_of_each_key() {
 #[tokio::test]
 async fn period_needs_no_key_and_admits_a_compaction() {
     let store = Store::start(&[]).await;
-    wait_until("revisions have times", || store.node().get("/revision").status == 200);
+    store.await_authors();
     store.put("a=1 gone=2 b=3 a=4");
     let (all, said) = changes(&store, "--since 1h --until 2999-01-01T00:00Z");
     assert_eq!((all.as_array().unwrap().len(), said.as_str()), (4, ""));

@@ -76,8 +76,13 @@ async fn later_write_refuses_the_undo_even_if_it_repeats_the_value() {
 #[tokio::test]
 async fn write_after_the_comparison_stops_a_small_undo_and_is_kept_by_a_large_one() {
     let store = Store::start(&[]).await;
+    store.await_authors();
     let undo = format!("undo {}", store.put_together("a=wrong b=wrong"));
-    ends(store.race(&undo, "POST /write", 1, |_| store.put("b=theirs")), 1, &["with b; nothing was changed"]);
+    ends(
+        store.race(&undo, "POST /write", 1, |_| store.put("b=theirs")),
+        1,
+        &["with b (revision 3 by anonymous); nothing was changed"],
+    );
     assert_eq!(store.content().join(" "), "a=wrong b=theirs");
 
     let undo = format!("undo {} --skip-changed", store.put_together("a=again b=again"));

@@ -1,7 +1,8 @@
 //! Mixes random transactions with random undos, and compares each undo with a model.
 //!
 //! The undos become part of the history, so later ones cover them too. Some are held before their write while
-//! another client writes. Meanwhile, two holders take and release a lock.
+//! another client writes. Meanwhile, two holders take and release a lock. Two clients send the transactions, and
+//! some undos cover only one author.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,12 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::Store;
-use crate::support::wait_until;
+use crate::support::{bearer, wait_until};
+
+const CLIENTS: [&str; 2] = ["one", "two"];
+
+/// The author of all other writes, including the undos.
+const ANONYMOUS: &str = "anonymous";
 
 const LOCK: &str = "a/lock";
 
@@ -39,11 +45,14 @@ type Content = (String, u64);
 struct Step {
     keys: BTreeMap<Key, Content>,
     changed: BTreeSet<Key>,
+    author: &'static str,
 }
 
 struct Model<'s> {
     store: &'s Store,
     random: StdRng,
+    /// The tokens of [`CLIENTS`].
+    tokens: [String; 2],
     /// The index is the revision.
     steps: Vec<Step>,
     /// The lease of ordinary puts. All lower ones have ended.
@@ -58,8 +67,8 @@ impl Model<'_> {
     }
 
     /// Sets or deletes keys at a new revision, unless nothing changes.
-    fn commit(&mut self, changes: Vec<(Key, Option<Content>)>) {
-        let mut step = Step { changed: BTreeSet::new(), ..self.steps[self.newest()].clone() };
+    fn commit(&mut self, author: &'static str, changes: Vec<(Key, Option<Content>)>) {
+        let mut step = Step { changed: BTreeSet::new(), author, ..self.steps[self.newest()].clone() };
         for (key, content) in changes {
             if step.keys.remove(key).is_some() || content.is_some() {
                 step.changed.insert(key);
@@ -93,8 +102,10 @@ impl Model<'_> {
                 }
             }
         }
-        self.store.node().post("/write", &json!({"txn": {"success": operations}})).ok();
-        self.commit(changes);
+        let client = self.random.random_range(0..CLIENTS.len());
+        let request = json!({"txn": {"success": operations}});
+        bearer::post(self.store.node().http(), &self.tokens[client], "/write", &request).ok();
+        self.commit(CLIENTS[client], changes);
     }
 
     /// Releases the lock, or lets one of the holders take it if it is free.
@@ -106,7 +117,7 @@ impl Model<'_> {
             (json!({"put": {"key": LOCK, "value": "held", "lease": lease}}), Some(("held".to_owned(), lease)))
         };
         self.store.node().post("/write", &request).ok();
-        self.commit(vec![(LOCK, content)]);
+        self.commit(ANONYMOUS, vec![(LOCK, content)]);
     }
 
     fn lease_at(&self, key: Key, revision: usize) -> u64 {
@@ -117,7 +128,7 @@ impl Model<'_> {
         if self.lease != 0 {
             self.store.node().post("/v3/lease/revoke", &json!({"ID": self.lease})).ok();
             let leased = self.steps[self.newest()].keys.iter().filter(|(_, (_, lease))| *lease == self.lease);
-            self.commit(leased.map(|(key, _)| (*key, None)).collect());
+            self.commit(ANONYMOUS, leased.map(|(key, _)| (*key, None)).collect());
         }
         self.lease += 1;
         self.store.node().post("/leases", &json!({"ttl_s": 3600, "lease": self.lease})).ok();
@@ -129,6 +140,14 @@ impl Model<'_> {
         exists && self.steps[revision + 1..].iter().any(|step| step.changed.contains(key))
     }
 
+    /// The first revision after `own` that has changed a key, and that an undo up to `last` does not cover.
+    fn later_write(&self, key: Key, own: usize, last: usize, by: Option<&str>) -> Option<usize> {
+        (own + 1..=self.newest()).find(|at| {
+            let step = &self.steps[*at];
+            step.changed.contains(key) && (*at > last || by.is_some_and(|by| by != step.author))
+        })
+    }
+
     fn undo(&mut self, source: &str) {
         let compared = self.newest();
         let last = compared - self.random.random_range(0..3);
@@ -138,19 +157,30 @@ impl Model<'_> {
         let flag = if skips { " --skip-changed" } else { "" };
         let spares: bool = self.random.random();
         let include = if spares { "" } else { " --include-leased" };
-        let words = format!("--json undo {first}..{last}{selector}{flag}{include}{source}");
+        let author = self.steps[self.random.random_range(first..=last)].author;
+        let by = self.random.random_bool(0.5).then_some(author);
+        let by_flag = by.map(|by| format!(" --by {by}")).unwrap_or_default();
+        let words = format!("--json undo {first}..{last}{by_flag}{selector}{flag}{include}{source}");
 
-        let is_covered = |key: &Key| self.steps[first..=last].iter().any(|step| step.changed.contains(key));
-        let covered: Vec<Key> = selected.iter().copied().filter(is_covered).collect();
-        let before = self.steps[first - 1].keys.clone();
+        let covers =
+            |key: Key, step: &Step| step.changed.contains(key) && by.is_none_or(|by| by == step.author);
+        let first_of = |key: &Key| Some((*key, (first..=last).find(|at| covers(key, &self.steps[*at]))?));
+        // Each covered key has the revision of its first covered change.
+        let own: BTreeMap<Key, usize> = selected.iter().filter_map(first_of).collect();
+        let covered: Vec<Key> = own.keys().copied().collect();
+        let earlier = |key: &Key| Some((*key, self.steps[own[key] - 1].keys.get(key)?.clone()));
+        let before: BTreeMap<Key, Content> = covered.iter().filter_map(earlier).collect();
         let differing = covered.iter().filter(|key| before.get(*key) != self.steps[compared].keys.get(*key));
         let (spared, differing): (Vec<Key>, Vec<Key>) = differing.copied().partition(|key| {
-            spares && (self.lease_at(key, first - 1) != 0 || self.lease_at(key, compared) != 0)
+            spares && (self.lease_at(key, own[key] - 1) != 0 || self.lease_at(key, compared) != 0)
         });
-        let (mut kept, mut undone): (Vec<Key>, Vec<Key>) =
-            differing.into_iter().partition(|key| self.has_changed(key, last));
-        let ended: Vec<Key> =
-            undone.extract_if(.., |key| (1..self.lease).contains(&self.lease_at(key, first - 1))).collect();
+        let (mut kept, mut undone): (Vec<Key>, Vec<Key>) = differing.into_iter().partition(|key| match by {
+            Some(_) => self.later_write(key, own[key], last, by).is_some(),
+            None => self.has_changed(key, last),
+        });
+        let ended: Vec<Key> = undone
+            .extract_if(.., |key| (1..self.lease).contains(&self.lease_at(key, own[*key] - 1)))
+            .collect();
 
         let store = self.store;
         let writes = !undone.is_empty() && (skips || kept.is_empty());
@@ -173,12 +203,21 @@ impl Model<'_> {
         let output = child.wait_with_output().unwrap();
         let fails = covered.is_empty() || !(skips || kept.is_empty());
         assert_eq!(output.status.code(), Some(fails.into()), "{words}: {output:?}");
-        for line in str::from_utf8(&output.stderr).unwrap().lines() {
-            assert!(line.parse::<Value>().is_ok(), "{words}: {line}");
+        let said = str::from_utf8(&output.stderr).unwrap().lines().map(|line| line.parse().expect(line));
+        let said: Vec<Value> = said.collect();
+        if let Some(key) = kept.first().filter(|_| !skips) {
+            let revision = self.later_write(key, own[key], last, by).unwrap();
+            let author = match self.steps[revision].author {
+                ANONYMOUS => json!({"kind": "anonymous"}),
+                name => json!({"kind": "client", "name": name}),
+            };
+            let named = &said.last().unwrap()["error"]["details"]["later_write"];
+            assert_eq!(*named, json!({"revision": revision, "author": author}), "{words}: {said:?}");
+            self.seen.extend((revision <= last).then_some("refused inside the range"));
         }
         if !fails {
-            self.seen.extend((!undone.is_empty()).then_some("undone"));
-            self.commit(undone.iter().map(|key| (*key, before.get(key).cloned())).collect());
+            self.seen.extend((!undone.is_empty()).then_some(by.map_or("undone", |_| "undone by author")));
+            self.commit(ANONYMOUS, undone.iter().map(|key| (*key, before.get(key).cloned())).collect());
         }
         self.seen.extend((!kept.is_empty()).then_some(if skips { "skipped" } else { "refused" }));
         self.seen.extend((!ended.is_empty()).then_some("lease ended"));
@@ -217,10 +256,12 @@ impl Model<'_> {
 async fn run(seed: u64, rounds: usize, source: &str) -> BTreeSet<&'static str> {
     println!("seed {seed}");
     let store = Store::start(&[]).await;
+    store.await_authors();
+    let tokens = CLIENTS.map(|name| store.add_client(name));
     // A new cluster is at revision 1.
     let steps = vec![Step::default(); 2];
     let random = StdRng::seed_from_u64(seed);
-    let mut model = Model { store: &store, random, steps, lease: 0, seen: BTreeSet::new() };
+    let mut model = Model { store: &store, random, tokens, steps, lease: 0, seen: BTreeSet::new() };
     model.replace_lease();
     for lease in HOLDERS {
         store.node().post("/leases", &json!({"ttl_s": 3600, "lease": lease})).ok();
@@ -264,8 +305,10 @@ async fn undos_from_the_history_agree_with_a_model() {
             "raced",
             "raced and refused",
             "refused",
+            "refused inside the range",
             "skipped",
-            "undone"
+            "undone",
+            "undone by author"
         ])
     );
 }
@@ -274,5 +317,14 @@ async fn undos_from_the_history_agree_with_a_model() {
 async fn undos_from_a_chain_agree_with_a_model() {
     // Each round waits for the chain, so there are too few to reach the rare outcomes.
     let seen = run(3, 40, " --backup chain/").await;
-    assert!(seen.is_superset(&BTreeSet::from(["lock spared", "refused", "skipped", "undone"])), "{seen:?}");
+    assert!(
+        seen.is_superset(&BTreeSet::from([
+            "lock spared",
+            "refused",
+            "skipped",
+            "undone",
+            "undone by author"
+        ])),
+        "{seen:?}"
+    );
 }

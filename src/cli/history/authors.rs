@@ -1,0 +1,36 @@
+//! The wording for authors, and for the reasons why they are missing. `aspen undo` shares it.
+
+use aspen_backup::error::author::UPGRADE_ACTION;
+use aspen_backup::history::Count;
+use aspen_client::printable;
+use aspen_model::Author;
+
+/// An author as a column shows it. It is escaped even for a pipe, because a user's name may have a line end.
+pub(crate) fn shown(author: Option<&Author>) -> String {
+    author.map_or_else(|| "unknown".to_owned(), |author| printable::line(&author.to_string()))
+}
+
+/// Where changes were read. It decides why some have no author.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    BelowVersion6,
+    Cluster,
+    Backup,
+}
+
+/// Says which changes have no author, why, and how later changes get one.
+pub(crate) fn explain_unknown(unknown: Count, origin: Origin) -> String {
+    let Count { changes, first_revision: first, last_revision: last } = unknown;
+    let count = if changes == 1 { "1 change".to_owned() } else { format!("{changes} changes") };
+    let place = if first == last {
+        format!("in revision {first}")
+    } else {
+        format!("between revisions {first} and {last}")
+    };
+    let reason = match origin {
+        Origin::BelowVersion6 => format!("the cluster version is below 6. To record authors, {UPGRADE_ACTION}"),
+        Origin::Cluster => "authors are recorded only from the moment when the accepting member learns of cluster version 6".to_owned(),
+        Origin::Backup => "a full backup has no authors, and a chain has them only from cluster version 6 on, if an upgraded `aspen` has written it. See `aspen upgrade`".to_owned(),
+    };
+    format!("the author of {count} {place} is unknown, because {reason}")
+}

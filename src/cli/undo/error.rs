@@ -1,0 +1,88 @@
+//! Why an undo found nothing to do, or kept keys that were written since. All of these exit with 1.
+
+use aspen_backup::undo::{LaterWrite, Plan, Revisions};
+use aspen_model::json::ErrorBody;
+use aspen_model::{AuthorKind, key_count};
+use serde_json::json;
+
+use crate::history::authors;
+use crate::output::readable;
+
+const RANGE_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients";
+
+const AUTHOR_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others. If the later write is by the same author, stop that program, and extend the range or the period";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UndoError {
+    #[error("found no change of the selected keys in {}; nothing was changed", revisions.describe())]
+    NoChange { revisions: Revisions },
+    #[error("found no change of the selected keys by {name} in {}; nothing was changed", revisions.describe())]
+    NoChangeBy { name: String, revisions: Revisions },
+    #[error("the period has no revisions; nothing was changed")]
+    EmptyPeriod,
+    #[error("a later write has changed {} of this undo, starting with {}; nothing was changed", key_count(.0.count), .0.first())]
+    ChangedSince(Box<Refusal>),
+    #[error("the undo kept {} that a client wrote meanwhile, starting with {}; all other changes were made", key_count(.0.count), .0.first())]
+    ChangedMeanwhile(Box<Refusal>),
+}
+
+/// The keys that an undo has kept although it should undo all.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    count: u64,
+    key: String,
+    /// The write for which the first key was kept. It is `None` if the history could not be read.
+    pub(super) later: Option<LaterWrite>,
+    is_by_author: bool,
+}
+
+impl Refusal {
+    fn first(&self) -> String {
+        let key = &self.key;
+        self.later.as_ref().map_or_else(|| key.clone(), |later| format!("{key} ({})", describe(later)))
+    }
+}
+
+/// Names a write, as in "revision 7 by client web".
+pub(crate) fn describe(write: &LaterWrite) -> String {
+    let author = match write.author() {
+        None => "an unknown author".to_owned(),
+        Some(author) if author.kind == AuthorKind::Hidden => "another author".to_owned(),
+        author => authors::shown(author.as_ref()),
+    };
+    format!("revision {} by {author}", write.revision)
+}
+
+impl UndoError {
+    /// The error of a plan that has refused `count` keys, starting with `key`.
+    pub(crate) fn refusal(plan: &Plan, count: u64, key: &[u8]) -> Self {
+        let (later, is_by_author) = (plan.refused_by.clone(), plan.tally.author.is_some());
+        let refusal = Box::new(Refusal { count, key: readable(key), later, is_by_author });
+        if plan.tally.writes == 0 { Self::ChangedSince(refusal) } else { Self::ChangedMeanwhile(refusal) }
+    }
+
+    pub(crate) fn body(&self) -> ErrorBody {
+        let (code, action) = match self {
+            Self::NoChange { .. } => ("no_such_key", "find the revision with `aspen history`"),
+            Self::NoChangeBy { .. } | Self::EmptyPeriod => {
+                ("no_such_key", "find the author and the revisions with `aspen history --summary`")
+            }
+            Self::ChangedSince(refusal) => {
+                ("changed_since", if refusal.is_by_author { AUTHOR_ACTION } else { RANGE_ACTION })
+            }
+            Self::ChangedMeanwhile(_) => ("changed_meanwhile", "see `aspen history` for those keys"),
+        };
+        let mut body = ErrorBody::new(code, self.to_string(), action);
+        if let Self::ChangedSince(refusal) | Self::ChangedMeanwhile(refusal) = self
+            && let Some(later) = &refusal.later
+        {
+            body.details.insert("later_write".to_owned(), to_json(later));
+        }
+        body
+    }
+}
+
+/// The JSON of a write. Its author is null if it is unknown.
+pub(crate) fn to_json(write: &LaterWrite) -> serde_json::Value {
+    json!({ "revision": write.revision, "author": write.author() })
+}
