@@ -20,6 +20,7 @@
 
 mod admission;
 mod auth;
+mod authors;
 pub mod client_url;
 mod client_urls;
 mod conditions;
@@ -402,6 +403,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/watch", get(http::watch::watch))
         .route("/history", post(http::history::changes))
         .route("/revision", get(http::history::revision))
+        .route("/revision-authors", get(http::history::authors))
         .route("/revision-times", get(http::history::times))
         .route("/readable-prefixes", get(http::prefixes::readable))
         .route("/top", post(http::usage::top))
@@ -422,6 +424,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/tickets/{id}", delete(http::cluster::revoke_ticket))
         .route("/clients", get(http::clients::list).post(http::clients::add))
         .route("/clients/{name}", delete(http::clients::revoke))
+        .route("/clients/{name}/token", post(http::clients::rotate))
         .route("/whoami", get(http::identities::whoami))
         .route("/declared-users", get(http::identities::declared))
         .route("/audit", get(http::audit::list))

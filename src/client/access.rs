@@ -1,16 +1,17 @@
 //! Client methods for access control. They can:
 //!
-//! - Register, list and revoke the cluster's clients.
+//! - Register, list and revoke the cluster's clients, and replace their tokens.
 //! - Read the auth revision, a number that rises whenever users or permissions change.
 //! - Read the audit log.
 
-use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm};
+use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm, RotateTokenForm, SessionForm};
 use bytes::Bytes;
 use hyper::Method;
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
+use uuid::Uuid;
 
-use super::request::{Call, Repeat};
+use super::request::{Call, Deadline, Repeat};
 use super::{ClientError, Effect, KvClient, to_json};
 
 /// The reply of `/v3/auth/status`.
@@ -23,6 +24,10 @@ struct AuthStatus {
 /// Parses a 64-bit number, which etcd's JSON encodes as a string.
 fn quoted_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+}
+
+fn client_path(name: &str) -> String {
+    name.bytes().fold("/clients/".to_owned(), |path, byte| format!("{path}%{byte:02x}"))
 }
 
 impl KvClient {
@@ -50,8 +55,25 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_client(&self, name: &str) -> Result<(), ClientError> {
-        let path = name.bytes().fold("/clients/".to_owned(), |path, byte| format!("{path}%{byte:02x}"));
-        let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
+        let call = self.call(Method::DELETE, client_path(name), Bytes::new(), Repeat::Never);
+        self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
+    }
+
+    /// Gives the registered client `name` a new token, and ends its old one. The client keeps its permissions.
+    ///
+    /// `token` is `aspentoken`, followed by 32 random bytes in lowercase hexadecimal. Save it before this
+    /// call. If the outcome is unknown, call again with the same token.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`, or `unknown_path` from a
+    /// node before release 0.1.8.
+    pub async fn rotate_client_token(&self, name: &str, token: &str) -> Result<(), ClientError> {
+        let deadline = Deadline::after(self.inner.timeout);
+        self.learn_a_revision(deadline).await?;
+        let mut form = RotateTokenForm::new(token);
+        form.session = Some(SessionForm { id: Uuid::new_v4(), sequence: 1, since: self.seen().0 });
+        let path = client_path(name) + "/token";
+        let call = Call::new(Method::POST, path, to_json(&form), Repeat::WithSession, deadline);
         self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 

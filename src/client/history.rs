@@ -1,9 +1,11 @@
-//! Client methods that read past changes to keys, and convert between revisions and times.
+//! Client methods that read past changes to keys and their authors, and convert between revisions and times.
 
 use std::time::Duration;
 
 use aspen_model::Revision;
-use aspen_model::json::{HistoryForm, HistoryReplyForm, RevisionAtForm, RevisionTimesForm};
+use aspen_model::json::{
+    HistoryForm, HistoryReplyBody, HistoryReplyForm, RevisionAtForm, RevisionAuthorsForm, RevisionTimesForm,
+};
 use hyper::Method;
 
 use super::request::Repeat;
@@ -45,6 +47,27 @@ impl KvClient {
         to: Revision,
     ) -> Result<RevisionTimesForm, ClientError> {
         self.get_json(format!("/revision-times?from={from}&to={to}")).await
+    }
+
+    /// Reads one page of the authors of the revisions `from` to `to`, both included.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`, or `unknown_path` from a
+    /// node before release 0.1.8.
+    pub async fn revision_authors(
+        &self,
+        from: Revision,
+        to: Revision,
+    ) -> Result<RevisionAuthorsForm, ClientError> {
+        self.get_json(format!("/revision-authors?from={from}&to={to}")).await
+    }
+
+    /// Like [`Self::history`], with the author of each change.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn history_with_authors(&self, form: &HistoryForm) -> Result<HistoryReplyBody, ClientError> {
+        self.send(self.call(Method::POST, "/history", to_json(form), Repeat::Concurrently)).await
     }
 
     /// Reads one page of the changes to a key or a prefix, oldest first.

@@ -11,6 +11,7 @@
 //! its default. Unknown fields in a reply are ignored, so that an older client understands a newer node.
 
 mod access;
+mod authors;
 mod cluster;
 mod du;
 mod error;
@@ -32,7 +33,11 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
-pub use access::{AuditForm, AuditRecordForm, ClientForm, ClientsForm, NewClient, NewClientForm, RightsForm};
+pub use access::{
+    AuditForm, AuditRecordForm, ClientForm, ClientsForm, NewClient, NewClientForm, RightsForm,
+    RotateTokenForm,
+};
+pub use authors::{AuthorSpan, AuthorsShown, RevisionAuthorsForm};
 pub use cluster::{
     AddLearnerForm, AddPeersForm, ChangeMembershipForm, Connection, FinalizedForm, HealthForm, KnownPeer,
     LeaderForm, LogFilterForm, NewTicket, NewTicketForm, OTHER_CLUSTER, OTHER_CLUSTER_ACTION, PeersForm,
@@ -41,8 +46,8 @@ pub use cluster::{
 pub use du::{DuForm, DuReplyForm, SizeForm};
 pub use error::{ErrorBody, ErrorForm};
 pub use history::{
-    ChangeKind, HistoryForm, HistoryPosition, HistoryQuery, HistoryReplyForm, PastChangeForm, RevisionAtForm,
-    RevisionTimesForm, TimeSpan,
+    ChangeKind, HistoryForm, HistoryPosition, HistoryQuery, HistoryReplyBody, HistoryReplyForm,
+    PastChangeBody, PastChangeForm, RevisionAtForm, RevisionTimesForm, TimeSpan,
 };
 pub use key_name::KeyName;
 pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WatchForm};

@@ -9,6 +9,7 @@ mod agent;
 mod audit;
 mod auth;
 mod auth_error;
+mod author;
 mod backup_status;
 mod bootstrap;
 mod catalog;
@@ -54,6 +55,7 @@ pub use agent::{
     LogFilterSet, NodeReport, NodeView, NodeVitals, PathType, PeerPath, RestartTurn, SnapshotMade,
 };
 pub use auth::ROOT;
+pub use author::{Author, AuthorKind};
 pub use backup_status::{BackupStatus, WithBackups};
 pub use cluster::{
     BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,

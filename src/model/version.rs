@@ -64,13 +64,16 @@ impl ClusterVersion {
     /// histories have diverged, even if their entries have the same log IDs.
     pub const FIFTH: Self = Self(5);
 
+    /// From this version on, each revision records its author, and a client's token can be replaced.
+    pub const SIXTH: Self = Self(6);
+
     /// The newest version that this build supports. It also supports all earlier ones.
-    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FIFTH };
+    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::SIXTH };
 }
 
 /// A cluster version for tests only. A build supports it if the feature `next-version` is on. The upgrade
 /// tests use such a build in place of a future release.
-const NEXT: ClusterVersion = ClusterVersion(6);
+const NEXT: ClusterVersion = ClusterVersion(7);
 
 impl Default for ClusterVersion {
     fn default() -> Self {

@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 
 use aspen_model::json::{
     AddLearnerForm, AddPeersForm, ChangeMembershipForm, DuForm, DuReplyForm, Encoding, ErrorForm, HealthForm,
-    HistoryForm, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadBody, ReadReplyBody,
-    ReplaceMemberForm, RestoreForm, RevokedForm, TicketsForm, TopForm, TopReplyForm, TransferLeaderForm,
-    WriteBody, WriteReplyBody,
+    HistoryForm, HistoryReplyBody, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadBody,
+    ReadReplyBody, ReplaceMemberForm, RestoreForm, RevisionAuthorsForm, RevokedForm, RotateTokenForm,
+    TicketsForm, TopForm, TopReplyForm, TransferLeaderForm, WriteBody, WriteReplyBody,
 };
 use aspen_model::status::{MemberReport, Overview};
 use aspen_model::{
@@ -61,6 +61,9 @@ pub fn http_body(input: &[u8]) -> bool {
             form.clone().into_reply(Encoding::Utf8).ok();
             form.into_reply(Encoding::Base64).is_ok()
         }),
+        b'k' => form::<RotateTokenForm>(json).is_some(),
+        b'A' => form::<RevisionAuthorsForm>(json).is_some(),
+        b'y' => form::<HistoryReplyBody>(json).is_some(),
         b'u' => form::<DuForm>(json).is_some(),
         b'U' => form::<DuReplyForm>(json).is_some(),
         b'x' => form::<TopForm>(json).is_some(),

@@ -26,13 +26,15 @@ use crate::{REQUEST_RETRY_INTERVAL_MS, unreadable};
 
 /// The features that each cluster version enables. The status lists them to show operators what a pending
 /// upgrade will add.
-const FEATURES: [(ClusterVersion, &str); 6] = [
+const FEATURES: [(ClusterVersion, &str); 8] = [
     (ClusterVersion::SECOND, "long keys and large deletes"),
     (ClusterVersion::THIRD, "restores of users"),
     (ClusterVersion::THIRD, "imports that keep revisions"),
     (ClusterVersion::FOURTH, "removal of members by list"),
     (ClusterVersion::FOURTH, "completion of an interrupted removal or replacement"),
     (ClusterVersion::FIFTH, "comparison of histories by hash"),
+    (ClusterVersion::SIXTH, "authors of changes"),
+    (ClusterVersion::SIXTH, "rotation of client tokens"),
 ];
 
 /// How long a request waits for the leader of a new cluster to raise the cluster version from 1. The leader

@@ -19,6 +19,7 @@ use aspen_model::request::Op;
 use aspen_model::{AuthError, CompactionResponse, KvError, Reply, reply};
 
 use self::lease_clock::LeaseChange;
+use crate::mvcc::authors::NewestAuthors;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::logged::{LoggedRequest, Operation, Trailer};
@@ -80,6 +81,7 @@ pub(crate) struct Applier<'t> {
     members: Option<members::Members>,
     /// The current request's length before its values were compressed, or zero if none is compressed.
     original_bytes: u64,
+    authors: NewestAuthors,
 }
 
 /// A savepoint taken before a request, with which `Applier::roll_back` can undo that request.
@@ -106,7 +108,14 @@ impl<'t> Applier<'t> {
     /// counters.
     pub(crate) fn begin(tables: &'t mut TableWriter) -> Result<Self, StateError> {
         let head = Head::load(tables)?;
-        Ok(Self { tables, head, leases: Vec::new(), members: None, original_bytes: 0 })
+        Ok(Self {
+            tables,
+            head,
+            leases: Vec::new(),
+            members: None,
+            original_bytes: 0,
+            authors: NewestAuthors::default(),
+        })
     }
 
     /// Records the current state, so that [`Self::roll_back`] can undo later changes.
@@ -125,7 +134,8 @@ impl<'t> Applier<'t> {
     /// Applies a request from the log. The request's trailer (fields appended to it in the log entry) gives
     /// the leader's time, and says whether its values are compressed.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
-        let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
+        let Trailer { proposed_at_ms, original_bytes, salt: _, author: _, token_rotation: _ } =
+            logged.trailer;
         // The leader's time is recorded even if this request is refused, because later requests without a
         // timestamp take their time from it.
         if proposed_at_ms != 0 {
@@ -155,10 +165,17 @@ impl<'t> Applier<'t> {
         }
     }
 
+    /// Ends the log entry that was applied since `before`, and records `author` for the revisions that it has
+    /// made. The entry cannot be rolled back once this has succeeded.
+    pub(crate) fn end_entry(&mut self, before: &ApplierSavepoint, author: &[u8]) -> Result<(), StateError> {
+        self.authors.follow(self.tables, before.head.revisions, self.head.revisions, author)
+    }
+
     /// Writes the head (the revisions and counters) back to the tables, which are inconsistent until then.
     /// Returns the head and the lease changes that were applied.
     pub(crate) fn finish(self) -> (Head, Vec<LeaseChange>) {
         self.head.store(self.tables);
+        self.authors.store(self.tables);
         (self.head, self.leases)
     }
 
@@ -172,7 +189,13 @@ impl<'t> Applier<'t> {
                 return Ok(Err(refused));
             }
         }
-        let Operation::Released(op) = logged.operation();
+        let op = match logged.operation() {
+            Operation::Released(op) => op,
+            Operation::RotateToken(rotation) => {
+                let done = self.rotate_token(rotation).map(reply::Outcome::Auth);
+                return self.answer(done);
+            }
+        };
         let done = match op {
             Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) => self.write(request),
             Op::Compaction(compaction) => match request.follows_version_2 {
@@ -200,6 +223,10 @@ impl<'t> Applier<'t> {
                 self.admit(admission, request.accepted_at_ms).map(reply::Outcome::Admission)
             }
         };
+        self.answer(done)
+    }
+
+    fn answer(&self, done: Result<reply::Outcome, Failure>) -> Result<Answer, StateError> {
         match done {
             Ok(outcome) => Ok(Ok(self.reply(outcome))),
             Err(Failure::Refused(error)) => Ok(Err(error)),

@@ -3,6 +3,7 @@
 pub(crate) mod admissions;
 pub mod audit;
 pub mod auth;
+pub(crate) mod authors;
 pub(crate) mod check;
 pub mod encoding;
 pub mod error;

@@ -27,6 +27,7 @@ use crate::mvcc::error::StateError;
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+pub(crate) mod author_listing;
 mod change_listing;
 pub mod cluster_clock;
 pub mod disk_health;
@@ -44,7 +45,8 @@ pub mod watch;
 #[cfg(test)]
 mod tests;
 
-pub use self::change_listing::HistoryPage;
+pub use self::author_listing::AUTHORS_PAGE_MAX_BYTES;
+pub use self::change_listing::{HistoryPage, PastChange};
 pub use self::history_size::HistoryCursor;
 pub use self::newer_auth::AuthCopy;
 use self::newer_auth::NewerAuth;

@@ -1,5 +1,6 @@
 //! What clients get from the HTTP and gRPC APIs, and how they find a node and stay connected to it.
 
+mod authors;
 mod connections;
 mod discovery;
 mod etcd_clients;
@@ -8,6 +9,7 @@ mod large_requests;
 mod leases_and_locks;
 mod outcomes;
 mod revision_times;
+mod token_rotation;
 mod transactions;
 mod updates;
 mod watches;

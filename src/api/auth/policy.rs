@@ -42,9 +42,6 @@ pub(crate) enum Audience {
     /// Senders in [`Self::Users`] or in [`Self::Operators`]. Operators are included because they need these
     /// routes to take a backup.
     UsersOrOperators,
-    /// Senders in [`Self::Root`], and also senders in [`Self::Operators`] who may read all keys. Such
-    /// operators can write a backup chain (a continuous backup), which requires reading all keys.
-    RootOrChainWriters,
     /// A sender with the node's own token, and users and clients with the role root. While authentication is
     /// off, a node without a token also accepts its machine's operators: the Unix user root, and the Unix
     /// user who runs the node.
@@ -55,6 +52,9 @@ pub(crate) enum Audience {
 }
 
 impl Audience {
+    /// Who may read the audit log, and so may learn the authors of others' changes.
+    pub(crate) const AUDITORS: Self = Self::Operators;
+
     /// Whether this audience's routes need more privilege than reading and writing keys. Returns false for
     /// `Administrators` and `Operators`, which have a stricter check of their own.
     ///
@@ -62,7 +62,7 @@ impl Audience {
     /// credentials for these routes. A sender with a client certificate needs no further credentials, as in
     /// etcd.
     pub(super) fn exceeds_keys(self) -> bool {
-        matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root | Self::RootOrChainWriters)
+        matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root)
     }
 }
 
@@ -121,7 +121,7 @@ impl Policy {
             // On a node without a token, the machine's operators (root and the node's Unix user) may call
             // these routes without logging in. The routes reveal no keys, and every reply shows the revision
             // anyway.
-            "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
+            "/revision" | "/revision-authors" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),
             "/declared-users" if is_get => Self(Root, Read),
@@ -131,7 +131,7 @@ impl Policy {
             }
             // The handler already waits a while to catch up with the leader, so the route does not need the
             // longer wait of `Repair`.
-            "/audit" => Self(Operators, Diagnosis),
+            "/audit" => Self(Audience::AUDITORS, Diagnosis),
             "/peers"
             | "/nodes/{id}/snapshot"
             | "/nodes/{id}/compact-files"
@@ -147,7 +147,7 @@ impl Policy {
     /// Returns the policy of an etcd method, such as `etcdserverpb.KV/Range`. The same policy applies over
     /// gRPC and the JSON gateway.
     pub(crate) fn of_method(name: &str) -> Self {
-        use Audience::{Accounts, Administrators, Admitted, AllKeys, Login, Root, RootOrChainWriters, Users};
+        use Audience::{Accounts, Administrators, Admitted, AllKeys, Login, Root, Users};
         use Class::{Change, Diagnosis, Read, Repair};
         let (_package, name) = name.rsplit_once('.').expect("the name of a method has a package");
         match name.split_once('/').expect("the name of a method has a service") {
@@ -167,7 +167,7 @@ impl Policy {
             ("Maintenance", "Defragment") => Self(AllKeys(Access::Write), Repair),
             ("Maintenance", "Snapshot") => Self(Administrators, Read),
             ("Auth", "Authenticate") => Self(Login, Diagnosis),
-            ("Auth", "AuthStatus") => Self(RootOrChainWriters, Read),
+            ("Auth", "AuthStatus") => Self(Admitted, Read),
             ("Auth", "UserList" | "RoleList") => Self(Root, Read),
             _ => Self(Administrators, Change),
         }

@@ -1,22 +1,31 @@
-//! The HTTP handlers that add, list and revoke clients. A client is a named identity with permissions, which
-//! authenticates with a public key or a token.
+//! The HTTP handlers that add, list and revoke clients, and replace their tokens. A client is a named
+//! identity with permissions, which authenticates with a public key or a token.
 
 use std::sync::Arc;
 
 use aspen_model::auth_change::Change;
-use aspen_model::json::{ClientsForm, NewClient, NewClientForm};
+use aspen_model::json::{ClientsForm, NewClient, NewClientForm, RotateTokenForm};
+use aspen_model::reply::Outcome;
 use aspen_model::request::Op;
-use aspen_model::{AuthChange, AuthError, Client, ClientRevocation, KvError, Request, limits};
-use axum::Json;
+use aspen_model::{
+    AuthChange, AuthError, Client, ClientRevocation, KvError, Request, Session, limits, signed,
+};
+use aspen_store::mvcc::logged::{LoggedRequest, TokenRotation};
 use axum::extract::State;
+use axum::{Extension, Json};
+use futures::FutureExt;
 use serde_json::{Value, json};
 
 use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::{Audit, describe};
+use crate::auth::authenticate::{Caller, Credentials};
+use crate::auth::policy::Policy;
 use crate::error::ApiError;
-use aspen_access::generate_client_token;
+use crate::etcd::{Etcd, run};
+use crate::refusal::Refusal;
+use aspen_access::{CLIENT_TOKEN_PREFIX, generate_client_token, hash_client_token};
 
 /// Default lifetime of the ticket with which a new client registers its public key. It is long enough to
 /// carry the ticket to another machine.
@@ -93,6 +102,57 @@ pub(crate) async fn revoke(
             Err(configured.into())
         }
         (Err(error), _) => Err(error),
+    }
+}
+
+/// Replaces a client's token with one that the sender has generated.
+pub(crate) async fn rotate(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    audit: Audit,
+    PathParam(name): PathParam,
+    body: JsonBody<RotateTokenForm>,
+) -> Result<Json<Value>, ApiError> {
+    shared.service_for("clients")?;
+    let RotateTokenForm { token, session, .. } = body.value;
+    let token_hash = hash_client_token(&token).ok_or_else(|| KvError::BadRequest {
+        reason: format!(
+            "the token must be '{CLIENT_TOKEN_PREFIX}' and 64 random digits in lowercase hexadecimal"
+        ),
+    })?;
+    ensure_not_configured(&shared, |known| known.name == name)?;
+    let mut logged = LoggedRequest::from(TokenRotation { name: name.clone(), token_hash });
+    logged.request.session =
+        session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
+    let rotation = async {
+        match run(&Etcd(shared.clone()), &sender, logged, write_rotation).boxed().await {
+            // A sender that has replaced its own token is refused if this member repeats the write.
+            Err(Refusal::Kv(KvError::Auth(AuthError::NotAdmitted)))
+                if shared
+                    .api
+                    .access
+                    .client_with_token(token.as_bytes())
+                    .is_some_and(|it| it.name == name) =>
+            {
+                Ok(())
+            }
+            written => written.map_err(ApiError::from),
+        }
+    };
+    audit.run("client rotate", &name, rotation).await?;
+    Ok(Json(json!({ "rotated": name })))
+}
+
+/// Logs a rotation. It is refused if the sender's own permissions end before it is applied, so that the holder
+/// of a stolen token cannot slip in a rotation after the one that ends that token.
+async fn write_rotation(etcd: Etcd, caller: Caller, logged: LoggedRequest) -> Result<(), Refusal> {
+    let caller = etcd.authorize(Policy::OPERATION, caller.credentials()).await?;
+    match etcd.api.kv.write(caller.stamp(logged)).await?.reply.outcome {
+        Some(Outcome::Auth(_)) => Ok(()),
+        _ => {
+            let reason = "another write has used that session and sequence".to_owned();
+            Err(KvError::BadRequest { reason }.into())
+        }
     }
 }
 

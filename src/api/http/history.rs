@@ -1,10 +1,11 @@
-//! The HTTP handlers that list past changes of keys, and convert between times and revisions.
+//! The HTTP handlers that list past changes of keys and their authors, and convert between times and revisions.
 
 use std::sync::Arc;
 
 use aspen_model::Revision;
-use aspen_model::json::{HistoryForm, HistoryReplyForm, PastChangeForm, RevisionAtForm};
+use aspen_model::json::{HistoryForm, HistoryReplyBody, PastChangeBody, PastChangeForm, RevisionAtForm};
 use aspen_store::mvcc::times::NoRevision;
+use aspen_store::state::PastChange;
 use axum::extract::State;
 use axum::response::Response;
 use axum::{Extension, Json};
@@ -50,12 +51,32 @@ pub(crate) struct Between {
     to: Option<u64>,
 }
 
+impl Between {
+    fn revisions(&self) -> (Revision, Revision) {
+        (Revision(self.from.unwrap_or(0)), Revision(self.to.unwrap_or(u64::MAX)))
+    }
+}
+
+/// Lists who made the revisions between the query parameters `from` and `to`.
+pub(crate) async fn authors(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    QueryParams(between): QueryParams<Between>,
+) -> Result<Response, ApiError> {
+    let (from, to) = between.revisions();
+    let (mut found, share) = shared.service_for("authors of revisions")?.past.authors(from, to).await?;
+    let filter = shared.author_filter(&sender).await?;
+    found.spans = filter.apply_to_spans(std::mem::take(&mut found.spans));
+    found.authors = filter.shown;
+    Ok(page(&found, share))
+}
+
 /// Lists when the revisions between the query parameters `from` and `to` were written.
 pub(crate) async fn times(
     State(shared): State<Arc<Shared>>,
     QueryParams(between): QueryParams<Between>,
 ) -> Result<Response, ApiError> {
-    let (from, to) = (Revision(between.from.unwrap_or(0)), Revision(between.to.unwrap_or(u64::MAX)));
+    let (from, to) = between.revisions();
     let (times, share) = shared.service_for("times of revisions")?.past.times(from, to).await?;
     Ok(page(&times, share))
 }
@@ -75,16 +96,18 @@ pub(crate) async fn changes(
     shared.ensure_may_read(&caller, &range)?;
     let (found, share) = shared.service_for("the history of keys")?.past.history(query).await?;
     shared.ensure_may_still_read(&mut caller, &range)?;
+    let filter = shared.author_filter(&sender).await?;
     let reply_bytes = found.bytes;
     let answer = move || {
-        let changes = found.changes.iter().map(|(kv, time_ms)| PastChangeForm::new(kv, *time_ms, encoding));
-        let form = HistoryReplyForm {
-            revision: found.revision.0,
-            compacted_revision: found.compacted.0,
-            changes: changes.collect::<Result<_, _>>()?,
-            next: found.next,
-        };
-        Ok(page(&form, share))
+        let mut body = HistoryReplyBody::default();
+        (body.revision, body.compacted_revision) = (found.revision.0, found.compacted.0);
+        (body.next, body.authors) = (found.next, found.records_authors.then_some(filter.shown));
+        for PastChange { kv, time_ms, author } in found.changes {
+            let mut change = PastChangeBody::from(PastChangeForm::new(&kv, time_ms, encoding)?);
+            change.author = author.map(|author| filter.apply(author));
+            body.changes.push(change);
+        }
+        Ok(page(&body, share))
     };
     output::write_out(reply_bytes, answer).await?
 }

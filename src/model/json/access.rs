@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::SessionForm;
 use crate::messages::authpb::Permission;
 use crate::messages::authpb::permission::Type;
 use crate::{AuditRecord, Client, KeyRange, NodeId, PublicKey};
@@ -96,6 +97,31 @@ pub enum NewClient {
     Ticket(String),
     /// A bearer token for the client to send in the `authorization` header.
     Token(String),
+}
+
+/// The body of `POST /clients/{name}/token`, which replaces a client's token.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RotateTokenForm {
+    /// The new token: `aspentoken`, followed by 32 random bytes in lowercase hexadecimal.
+    pub token: String,
+    /// With a session, a delayed copy of the request cannot undo a later rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionForm>,
+}
+
+impl RotateTokenForm {
+    /// Creates a request without a session.
+    pub fn new(token: impl Into<String>) -> Self {
+        Self { token: token.into(), session: None }
+    }
+}
+
+impl fmt::Debug for RotateTokenForm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RotateTokenForm").field("session", &self.session).finish_non_exhaustive()
+    }
 }
 
 /// One client in the reply to `GET /clients`.

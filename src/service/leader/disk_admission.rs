@@ -176,7 +176,10 @@ impl DiskAdmission {
     /// Returns whether a request adds or frees data, and how many bytes it may write in addition to its own
     /// size. The additional bytes come from the keys that it deletes and the values that it copies.
     async fn growth(&self, logged: &LoggedRequest) -> Result<(Growth, u64), KvError> {
-        let Operation::Released(op) = logged.operation();
+        let op = match logged.operation() {
+            Operation::Released(op) => op,
+            Operation::RotateToken(_) => return Ok((Growth::Frees, 0)),
+        };
         let (adds, lists) = match op {
             Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
                 return Ok((Growth::Frees, 0));

@@ -18,12 +18,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::request::Op;
-use aspen_model::{KvError, LeaseRevokeRequest, NodeId, Noop, Request};
+use aspen_model::{AuthorKind, ClusterVersion, KvError, LeaseRevokeRequest, NodeId, Noop, Request};
 use aspen_raft::consensus::observe;
 use aspen_raft::forward::ForwardReply;
 use aspen_store::mvcc::encoding::encode_with;
 use aspen_store::state::disk_space::ReservedSpace;
 use aspen_store::types::{Applied, LogId, Proposal, Vote};
+use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use openraft::impls::ProgressResponder;
@@ -192,7 +193,12 @@ impl LeaseKeeper {
     /// Encodes a request, and reserves disk space for it.
     async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedSpace), String> {
         self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
-        let trailer = self.leader.timestamps.due(&self.replica.reader).unwrap_or_default();
+        let mut trailer = self.leader.timestamps.due(&self.replica.reader).unwrap_or_default();
+        if matches!(request.op, Some(Op::LeaseRevoke(_)))
+            && self.replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::SIXTH)
+        {
+            trailer.author = Bytes::from_static(&[AuthorKind::Expiry as u8]);
+        }
         let proposal = encode_with(&request, &trailer).map_err(|error| error.to_string())?;
         let room = self.leader.disk_admission.reserve_space(&proposal).await;
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))

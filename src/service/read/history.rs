@@ -1,15 +1,17 @@
-//! Answers clients' queries for past changes, and for the times at which revisions were written. Every answer
+//! Answers clients' queries for past changes, and for the times and authors of revisions. Every answer
 //! is linearizable, and comes from this node's state.
 
 use std::sync::Arc;
 
 use aspen_model::clock::whole_second_ms;
-use aspen_model::json::{DuReplyForm, HistoryQuery, KeyName, RevisionAtForm, RevisionTimesForm};
+use aspen_model::json::{
+    DuReplyForm, HistoryQuery, KeyName, RevisionAtForm, RevisionAuthorsForm, RevisionTimesForm,
+};
 use aspen_model::{ClusterVersion, KvError, ReplyShare, Revision};
 use aspen_store::mvcc::error::StateError;
 use aspen_store::mvcc::listing::sizes::SizeScan;
 use aspen_store::mvcc::times::NoRevision;
-use aspen_store::state::HistoryPage;
+use aspen_store::state::{AUTHORS_PAGE_MAX_BYTES, HistoryPage};
 use tokio::time::Instant;
 
 use super::reply_memory::ReplyMemory;
@@ -91,6 +93,25 @@ impl RevisionHistory {
         let more = spans.last().is_some_and(|span| span.last < to.0.min(revision));
         let share = reserved.into_share(spans.len() * SPAN_BYTES);
         Ok((RevisionTimesForm { spans, more, revision, now_ms }, share))
+    }
+
+    /// Returns one page of the authors of the revisions from `from` to `to`, and the reservation of its memory.
+    ///
+    /// # Errors
+    /// [`KvError::ClusterVersion`] below cluster version 6, `RepliesFull` if memory stays short, and the errors
+    /// of a linearizable read.
+    pub async fn authors(
+        &self,
+        from: Revision,
+        to: Revision,
+    ) -> Result<(RevisionAuthorsForm, ReplyShare), KvError> {
+        let replica = &self.state.replica;
+        self.state.catch_up().await?;
+        upgrade::await_first_version(replica).await;
+        replica.ensure_version(ClusterVersion::SIXTH)?;
+        let reserved = self.replies.large.reserve(AUTHORS_PAGE_MAX_BYTES).await?;
+        let (page, bytes) = self.in_time(replica.reader.authors(from, to)).await?;
+        Ok((page, reserved.into_share(bytes)))
     }
 
     /// Returns one page of changes, and the reservation of its memory.

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aspen_model::{ClusterError, ClusterVersion, KvError, Reply, Request, limits};
+use aspen_model::request::Op;
+use aspen_model::{AuthorKind, ClusterError, ClusterVersion, KvError, Reply, Request, limits};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::apply::awaited_writes::AwaitedWrite;
 use aspen_store::apply::compression::{self, Values};
 use aspen_store::mvcc::encoding::encode_with;
 use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::types::Proposal;
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::distant_writes::ANSWERED_TOTAL;
@@ -87,6 +89,12 @@ impl ReplicatedState {
         let repeatable = request.session.is_some() || request.is_idempotent();
         request.accepted_at_ms = self.replica.reader.clock().now_ms();
         self.replica.choose_rules(request)?;
+        // Writes go on below the version that records authors. Their authors are then unknown.
+        if self.replica.cluster_version()? < ClusterVersion::SIXTH {
+            logged.trailer.author.clear();
+        } else if matches!(request.op, Some(Op::Restore(_))) {
+            logged.trailer.author = Bytes::from_static(&[AuthorKind::Restore as u8]);
+        }
         self.ensure_version(logged.needs(), until).await?;
         let awaited = self.router.distant_writes.register(&logged.request);
         logged.request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);

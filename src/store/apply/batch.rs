@@ -70,6 +70,7 @@ impl BatchEntry {
             BatchPayload::Request(logged) => match logged.operation() {
                 Operation::Released(Op::Restore(step)) => matches!(step.step, Some(Step::Commit(_))),
                 Operation::Released(op) => matches!(op, Op::Admission(_) | Op::Auth(_)),
+                Operation::RotateToken(_) => true,
             },
             BatchPayload::Legacy(_) | BatchPayload::Membership(_) => true,
         }
@@ -82,6 +83,10 @@ impl BatchEntry {
 }
 
 /// What an entry holds.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly every entry is a request, and a box would cost an allocation"
+)]
 pub(crate) enum BatchPayload {
     Blank,
     Request(LoggedRequest),
@@ -95,6 +100,10 @@ impl BatchPayload {
     fn original_bytes(&self) -> usize {
         let Self::Request(logged) = self else { return 0 };
         u32::try_from(logged.trailer.original_bytes).unwrap_or(u32::MAX) as usize
+    }
+
+    fn author(&self) -> &[u8] {
+        if let Self::Request(logged) = self { &logged.trailer.author } else { &[] }
     }
 
     fn decode(entry: Entry) -> Result<(Self, Fingerprint), StateError> {
@@ -239,7 +248,9 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             BatchPayload::Membership(stored) => applier.membership(stored).map(|()| Applied::Nothing),
         };
         let result = result.and_then(|result| {
-            lineage = extend_lineage(applier.tables, lineage, entry)?;
+            let extended = extend_lineage(applier.tables, lineage, entry)?;
+            applier.end_entry(&before, entry.payload.author())?;
+            lineage = extended;
             Ok(result)
         });
         match result {

@@ -1,12 +1,16 @@
-//! Adds and revokes the cluster's registered clients, and redeems their tickets. A ticket is a secret with
-//! which a client registers its public key. Redeeming it stores that key in the client's record.
+//! Adds and revokes the cluster's registered clients, replaces their tokens, and redeems their tickets. A
+//! ticket is a secret with which a client registers its public key. Redeeming it stores that key in the
+//! client's record.
 
-use aspen_model::{AuthError, AuthNoun, CLIENTS_MAX_COUNT, Client, ClientRedemption, ROOT};
+use aspen_model::{
+    AuthError, AuthNoun, AuthReply, CLIENTS_MAX_COUNT, Client, ClientRedemption, KvError, ROOT,
+};
 use prost::Message;
 
 use super::auth::refused;
 use super::{Applier, Failure};
 use crate::mvcc::auth::{all_clients, client_key};
+use crate::mvcc::logged::TokenRotation;
 use crate::mvcc::table::Table;
 
 impl Applier<'_> {
@@ -32,6 +36,31 @@ impl Applier<'_> {
         }
         self.tables.remove(Table::Auth, &client_key(name));
         Ok(())
+    }
+
+    /// Replaces a client's token. The auth revision rises, so writes with the old token that are still in
+    /// flight are refused. If the client has that token already, nothing changes.
+    pub(super) fn rotate_token(&mut self, rotation: &TokenRotation) -> Result<AuthReply, Failure> {
+        let TokenRotation { name, token_hash } = rotation;
+        let clients = all_clients(self.tables)?;
+        let client = clients.iter().find(|client| client.name == *name);
+        let client = client
+            .ok_or_else(|| refused(AuthError::NotFound { what: AuthNoun::Client, name: name.clone() }))?;
+        if client.token_hash == *token_hash {
+            return Ok(AuthReply {});
+        }
+        if client.token_hash.is_empty() {
+            let reason =
+                format!("client '{name}' has a key or a ticket, and no token; revoke it and add it again");
+            return Err(KvError::BadRequest { reason }.into());
+        }
+        if clients.iter().any(|other| other.token_hash == *token_hash) {
+            let reason = "another client has that token; generate a new one".to_owned();
+            return Err(KvError::BadRequest { reason }.into());
+        }
+        self.put_client(&Client { token_hash: token_hash.clone(), ..client.clone() });
+        self.head.auth.revision += 1;
+        Ok(AuthReply {})
     }
 
     /// Redeems a client's ticket, which binds the client to the redeeming public key. The same key may redeem

@@ -12,7 +12,7 @@ use super::{Applier, COMPACT_STEP_MAX_RECORDS, Failure};
 use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
-use crate::mvcc::{head, times, value};
+use crate::mvcc::{authors, head, times, value};
 
 /// A change at or before the compacted revision, with what a purge needs to find the rows that the change
 /// made obsolete.
@@ -79,7 +79,8 @@ impl Applier<'_> {
             head::store_purged(self.tables, if more { last.change } else { last_before(compacted) });
         }
         let has_more_times = times::purge(self.tables, compacted, COMPACT_STEP_MAX_RECORDS)?;
-        Ok(HistoryPurgeReply { more: more || has_more_times })
+        let has_more_authors = authors::purge(self.tables, compacted, COMPACT_STEP_MAX_RECORDS)?;
+        Ok(HistoryPurgeReply { more: more || has_more_times || has_more_authors })
     }
 
     /// Returns the changes that the next purge step handles, and whether more remain up to the compacted

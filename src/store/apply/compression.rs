@@ -113,7 +113,7 @@ pub(crate) fn encode_compressed(request: &Request) -> Result<Proposal, KvError> 
 /// The length of a proposal before compression. It does not decode the proposal's operation, so it takes no
 /// longer for a large proposal than for a small one.
 pub fn original_bytes(proposal: &Proposal) -> usize {
-    let bytes = Trailer::decode(&proposal.0[..]).map_or(0, |trailer| trailer.original_bytes);
+    let bytes = Trailer::decode(proposal.0.clone()).map_or(0, |trailer| trailer.original_bytes);
     usize::try_from(bytes).unwrap_or(usize::MAX).max(proposal.0.len())
 }
 

@@ -23,7 +23,7 @@ use super::sessions::{Answer, SessionRow};
 use super::table::Table;
 use super::tables::Tables;
 use super::value::open_change;
-use super::{admissions, auth, read};
+use super::{admissions, auth, authors, read};
 
 /// Checks that a scan of a table sees all of its rows, in order.
 #[derive(Clone, Debug)]
@@ -145,7 +145,11 @@ pub(crate) fn check_row(
             }
         }
         Table::Auth => auth::check(key, value)?,
-        Table::StagedLeaseKeys | Table::Meta => {
+        Table::Meta => {
+            encoding::verify(table, key, value)?;
+            authors::check(key, value)?;
+        }
+        Table::StagedLeaseKeys => {
             encoding::verify(table.sealed_for(), key, value)?;
         }
     }

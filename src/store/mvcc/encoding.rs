@@ -75,6 +75,7 @@ pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeReques
     let logged = LoggedRequest { request: request.0, trailer };
     let is_known = match logged.known_operation() {
         Some(Operation::Released(_)) => logged.request.is_known(),
+        Some(Operation::RotateToken(_)) => true,
         None => false,
     };
     if !has_known_fields || !is_known {
@@ -312,8 +313,10 @@ mod tests {
 
     #[test]
     fn trailer_is_stable_and_has_its_fields_in_any_order_but_only_once() {
-        let (request, trailer) =
-            (Request::put("k", "v"), Trailer { proposed_at_ms: 7, original_bytes: 9, salt: 11 });
+        let (request, trailer) = (
+            Request::put("k", "v"),
+            Trailer { proposed_at_ms: 7, original_bytes: 9, salt: 11, ..Trailer::default() },
+        );
         let (plain, time, length) = (encode_request(&request).unwrap().0, [0x80, 2, 7], [0x88, 2, 9]);
         let salt = [0x91, 2, 11, 0, 0, 0, 0, 0, 0, 0];
         let with =
@@ -405,7 +408,8 @@ mod tests {
                 if salt != 0 {
                     released.extend([0x91, 2].into_iter().chain(salt.to_le_bytes()));
                 }
-                let logged = LoggedRequest { request, trailer: Trailer { proposed_at_ms, original_bytes, salt } };
+                let trailer = Trailer { proposed_at_ms, original_bytes, salt, ..Trailer::default() };
+                let logged = LoggedRequest { request, trailer };
                 prop_assert_eq!(&encode_with(&logged.request, &logged.trailer).unwrap().0, &released);
                 prop_assert_eq!(decode_request(&Proposal(released.into())).unwrap(), logged);
             }

@@ -8,7 +8,8 @@
 use std::ops::Range;
 
 use aspen_model::request::Op;
-use aspen_model::{ClusterVersion, KvError, Request};
+use aspen_model::{Author, ClusterVersion, KvError, Noop, Request};
+use bytes::Bytes;
 use prost::Message;
 
 /// The protobuf field numbers that `Request` reserves for [`Trailer`].
@@ -33,6 +34,24 @@ pub struct Trailer {
     /// `proposed_at_ms`, from cluster version 5 on.
     #[prost(fixed64, tag = "34")]
     pub salt: u64,
+    /// The author of the revision that the request makes, as [`Author::to_bytes`] encodes it, or empty if it
+    /// is unknown. The member that accepts the request sets it, from cluster version 6 on.
+    #[prost(bytes = "bytes", tag = "35")]
+    pub author: Bytes,
+    /// The write's operation, if it replaces a client's token. It needs cluster version 6.
+    #[prost(message, optional, boxed, tag = "36")]
+    pub token_rotation: Option<Box<TokenRotation>>,
+}
+
+/// Replaces a client's token, and keeps its name and permissions. It is stored on disk, and must stay stable.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct TokenRotation {
+    /// The client's name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The SHA-256 hash of the new token.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub token_hash: Bytes,
 }
 
 /// A write on its way to the Raft log, or decoded from it.
@@ -51,12 +70,25 @@ pub struct LoggedRequest {
 pub enum Operation<'a> {
     /// One of the operations that [`Request`] can hold. A write of any other kind has no `request.op`.
     Released(&'a Op),
+    /// The replacement of a client's token.
+    RotateToken(&'a TokenRotation),
 }
 
 impl LoggedRequest {
+    /// Sets the write's author, in the form of [`Trailer::author`].
+    #[must_use]
+    pub fn by(mut self, author: Bytes) -> Self {
+        self.trailer.author = author;
+        self
+    }
+
     /// Returns the write's operation, or `None` if it has none that this build knows.
     pub(super) fn known_operation(&self) -> Option<Operation<'_>> {
-        self.request.op.as_ref().map(Operation::Released)
+        match (&self.request.op, self.trailer.token_rotation.as_deref()) {
+            (Some(op), None) => Some(Operation::Released(op)),
+            (None, Some(rotation)) => Some(Operation::RotateToken(rotation)),
+            (None, None) | (Some(_), Some(_)) => None,
+        }
     }
 
     /// Returns the write's operation.
@@ -71,25 +103,77 @@ impl LoggedRequest {
     /// does the leader if the write was forwarded.
     ///
     /// # Errors
-    /// Those of [`Request::validate`].
+    /// Those of [`Request::validate`], and [`KvError::BadRequest`] for an invalid trailer.
     pub fn validate(&self) -> Result<(), KvError> {
+        let bad = |reason: &str| Err(KvError::BadRequest { reason: reason.to_owned() });
+        if self.trailer.author.len() > 1 + Author::NAME_MAX_BYTES {
+            return bad("the name of its author is too long");
+        }
         match self.known_operation() {
+            None if self.request.op.is_some() => bad("it contains two operations"),
             Some(Operation::Released(_)) | None => self.request.validate(),
+            Some(Operation::RotateToken(rotation)) if rotation.token_hash.len() != 32 => {
+                bad("the hash of a token must have 32 bytes")
+            }
+            // The session has the same rules as that of any other write.
+            Some(Operation::RotateToken(_)) => {
+                Request { op: Some(Op::Noop(Noop {})), ..self.request.clone() }.validate()
+            }
         }
     }
 
     /// The lowest cluster version at which this request may be logged.
     pub fn needs(&self) -> ClusterVersion {
-        match self.trailer {
-            Trailer { proposed_at_ms: 0, original_bytes: 0, salt: 0 } => self.request.needs(),
-            Trailer { salt: 0, .. } => self.request.needs().max(ClusterVersion::FOURTH),
-            _ => self.request.needs().max(ClusterVersion::FIFTH),
-        }
+        let Trailer { proposed_at_ms, original_bytes, salt, author, token_rotation } = &self.trailer;
+        let of_trailer = match (proposed_at_ms, original_bytes, salt) {
+            _ if !author.is_empty() || token_rotation.is_some() => ClusterVersion::SIXTH,
+            (0, 0, 0) => ClusterVersion::FIRST,
+            (_, _, 0) => ClusterVersion::FOURTH,
+            _ => ClusterVersion::FIFTH,
+        };
+        self.request.needs().max(of_trailer)
     }
 }
 
 impl From<Request> for LoggedRequest {
     fn from(request: Request) -> Self {
         Self { request, trailer: Trailer::default() }
+    }
+}
+
+impl From<TokenRotation> for LoggedRequest {
+    fn from(rotation: TokenRotation) -> Self {
+        let trailer = Trailer { token_rotation: Some(Box::new(rotation)), ..Trailer::default() };
+        Self { request: Request::default(), trailer }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::encoding::{decode_request, encode_with};
+
+    fn rotation() -> LoggedRequest {
+        TokenRotation { name: "a".to_owned(), token_hash: vec![7; 32].into() }.into()
+    }
+
+    #[test]
+    fn authors_and_rotations_are_stable_and_need_version_6() {
+        let put = LoggedRequest::from(Request::put("k", "v")).by(Bytes::from_static(b"\x01web"));
+        let put_bytes = [&[0x1a, 6, 0x0a, 1, b'k', 0x12, 1, b'v', 0x9a, 2, 4, 1][..], b"web"].concat();
+        let rotation_bytes = [&[0xa2, 2, 37, 0x0a, 1, b'a', 0x12, 32][..], &[7; 32]].concat();
+        for (logged, bytes) in [(put, put_bytes), (rotation(), rotation_bytes)] {
+            let proposal = encode_with(&logged.request, &logged.trailer).unwrap();
+            assert_eq!(proposal.0, bytes);
+            assert_eq!((logged.validate(), logged.needs()), (Ok(()), ClusterVersion::SIXTH));
+            assert_eq!(decode_request(&proposal), Ok(logged));
+        }
+    }
+
+    #[test]
+    fn a_rotation_beside_another_operation_is_refused() {
+        let both = LoggedRequest { request: Request::put("k", "v"), ..rotation() };
+        assert!(both.validate().is_err());
+        assert!(decode_request(&encode_with(&both.request, &both.trailer).unwrap()).is_err());
     }
 }

@@ -23,7 +23,7 @@ pub enum Table {
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
     /// Miscellaneous single values, such as the current revision and counters: name -> value. Most of them
-    /// live as long as the state. The audit log and the times of revisions are kept here too.
+    /// live as long as the state. The audit log, and the times and authors of revisions, are kept here too.
     Meta = 6,
     /// The rows of a restore in progress that will replace [`Self::Keys`].
     StagedKeys = 7,

@@ -7,19 +7,19 @@
 use std::ops::Bound;
 
 use aspen_model::json::{HistoryPosition, HistoryQuery, TimeSpan};
-use aspen_model::{KeyValue, KvError, Revision, limits};
+use aspen_model::{Author, ClusterVersion, KeyValue, KvError, Revision, limits};
 use bytes::Bytes;
 
-use super::StateReader;
 use super::store::ReadPriority;
+use super::{StateReader, author_listing};
 use crate::mvcc::encoding::{ChangeHeader, ChangeId};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Revisions;
-use crate::mvcc::read;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::times::{NoRevision, Times};
 use crate::mvcc::value::open_change;
+use crate::mvcc::{admissions, authors, read};
 
 /// The most changes that are scanned for one page of history, including changes outside the requested key
 /// range. Scanning that many takes some tens of milliseconds.
@@ -30,7 +30,7 @@ const VISITED_MAX_COUNT: usize = 50_000;
 const VISITED_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// The most changes that one page of history returns. The number is limited because each returned change
-/// needs a lookup of its timestamp.
+/// needs a lookup of its timestamp and its author.
 const LISTED_MAX_COUNT: u64 = 1_000;
 
 /// A page of history ends once the keys and values that it returns reach this many bytes.
@@ -41,13 +41,24 @@ const LISTED_MAX_BYTES: usize = 1024 * 1024;
 pub struct HistoryPage {
     pub revision: Revision,
     pub compacted: Revision,
-    /// The changes, each as a pair. The `KeyValue` is the key after the change, and has version 0 if the
-    /// change deleted the key. The number is the change's time in milliseconds since 1970, if that is known.
-    pub changes: Vec<(KeyValue, Option<u64>)>,
+    pub changes: Vec<PastChange>,
+    /// Whether the cluster's version records authors.
+    pub records_authors: bool,
     /// Where the next page begins: the first change that was not scanned. It is `None` on the last page.
     pub next: Option<HistoryPosition>,
     /// The bytes of memory that the changes take.
     pub bytes: usize,
+}
+
+/// One change of a key.
+#[derive(Debug)]
+pub struct PastChange {
+    /// The key after the change. It has version 0 if the change deleted the key.
+    pub kv: KeyValue,
+    /// The change's time in milliseconds since 1970, if that is known.
+    pub time_ms: Option<u64>,
+    /// Who made the change, if that is known.
+    pub author: Option<Author>,
 }
 
 impl HistoryPage {
@@ -107,7 +118,16 @@ fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvE
     if requested < compacted {
         return Ok(Err(KvError::Compacted { requested, compacted }));
     }
-    let mut page = HistoryPage { revision: current, compacted, changes: Vec::new(), next: None, bytes: 0 };
+    let records_authors = admissions::cluster_version(tables)? >= ClusterVersion::SIXTH;
+    let mut page = HistoryPage {
+        revision: current,
+        compacted,
+        changes: Vec::new(),
+        records_authors,
+        next: None,
+        bytes: 0,
+    };
+    let mut span = authors::first_from(tables, revision)?;
     let first = ChangeId { revision, sub }.to_key();
     let mut visited_bytes = 0;
     for (visited, row) in
@@ -134,8 +154,12 @@ fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvE
             Some(live) => read::key_value(key, live, value.to_bytes(&sealed)?),
             None => KeyValue { key: sealed.part(key), mod_revision: revision.into(), ..KeyValue::default() },
         };
-        page.bytes += read::cost(&kv);
-        page.changes.push((kv, times.time_ms(revision)?));
+        if span.as_ref().is_some_and(|span| span.last < revision.0) {
+            span = authors::first_from(tables, revision)?;
+        }
+        let author = span.as_ref().filter(|span| span.first <= revision.0).map(|span| span.author.clone());
+        page.bytes += read::cost(&kv) + author.as_ref().map_or(0, author_listing::cost);
+        page.changes.push(PastChange { kv, time_ms: times.time_ms(revision)?, author });
     }
     Ok(Ok(page))
 }

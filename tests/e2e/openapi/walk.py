@@ -81,6 +81,7 @@ def keys_and_leases(api):
     earliest_ms = api("GET /revision", query={"at_ms": 0}, status=410)["error"]["details"]["earliest_ms"]
     api("GET /revision", query={"at_ms": earliest_ms + 2000})
     api("GET /revision-times", query={"from": first})
+    assert api("GET /revision-authors", query={"from": first})["spans"]
     assert api("GET /backup/at", query={"revision": first}).startswith(b"ASPENBAK")
 
     api("POST /write", {"put": {"key": "Yg==", "value": "/w=="}, "encoding": "base64"})
@@ -127,6 +128,7 @@ def clients(api):
     api("POST /clients", {"name": "laptop"})
     assert len(api("GET /clients")["clients"]) == 2
     api("GET /clients", headers={"Authorization": f"Bearer {token}"}, status=403)
+    api("POST /clients/{name}/token", {"token": "aspentoken" + "0" * 64}, name="ci")
     api("DELETE /clients/{name}", name="ci")
     assert api("GET /audit")["records"]
 

@@ -7,6 +7,7 @@ use aspen_model::{
     Event, KeyRange, KvError, NodeId, PublicKey, RangeRequest, ReadReply, Reply, Request, Revision,
 };
 use aspen_raft::backend::KeyValueStore;
+use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::state::watch::{Notification, Watched};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -235,11 +236,19 @@ impl Network {
     }
 }
 
+/// Gives a write one of a few authors, or none, as the API would. Members must agree on the rows that record
+/// them, as on all others.
+fn with_author(request: Request) -> LoggedRequest {
+    const AUTHORS: [&[u8]; 4] = [b"", b"\x01web", b"\x02a-user-whose-long-name-soon-fills-a-row", b"\x04"];
+    let author = chance::one_of(&AUTHORS);
+    LoggedRequest::from(request).by(Bytes::from_static(author))
+}
+
 fn serve_client(handlers: Handlers, request: ClientRequest) -> BoxFuture<'static, ClientReply> {
     async move {
         match request {
             ClientRequest::Write(request) => ClientReply::Written(
-                handlers.service.kv.write(request.into()).await.map(|written| written.reply),
+                handlers.service.kv.write(with_author(request)).await.map(|written| written.reply),
             ),
             ClientRequest::Read(request) => ClientReply::Read(handlers.service.kv.read(request).await),
             ClientRequest::ReadStale(request) => {
