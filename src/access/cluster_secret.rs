@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use p256::ecdsa::SigningKey;
 use ring::{hkdf, hmac};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -63,6 +63,18 @@ impl ClusterSecrets {
             return Err(InvalidClusterSecret);
         }
         Ok(Self(text.lines().map(str::to_owned).collect()))
+    }
+
+    /// Whether a line looks like two secrets, as `cat` joins them if the first file lacks its line end. That
+    /// shows only if the first is padded Base64, like the manual's. Such a line is still valid, because a
+    /// cluster may run with it.
+    pub fn looks_joined(&self) -> bool {
+        self.lines().any(|line| {
+            let Some(padding) = line.find('=') else { return false };
+            let second = line[padding..].trim_start_matches('=');
+            let first = &line[..line.len() - second.len()];
+            first.len().min(second.len()) >= LINE_MIN_BYTES && BASE64.decode(first.as_bytes()).is_ok()
+        })
     }
 
     /// Exposes the first line.
@@ -185,6 +197,15 @@ EYPxuQ5oQ0ZNeYfsBGovIwIgb3CYsaAFkQuIQ7T8QZHSOc2ZzGeIpA1qpB2o/5a7
 jWA=
 -----END CERTIFICATE-----
 ";
+
+    #[test]
+    fn two_secrets_on_one_line_are_recognised() {
+        let looks_joined = |text: &str| ClusterSecrets::parse(text).unwrap().looks_joined();
+        assert!(looks_joined(&SECOND.repeat(2)) && looks_joined(&format!("{FIRST}\n{SECOND}{FIRST}")));
+        for text in [format!("{SECOND}\n{SECOND}"), FIRST.repeat(2), format!("{FIRST}!={FIRST}")] {
+            assert!(!looks_joined(&text), "{text}");
+        }
+    }
 
     #[test]
     fn a_secret_has_one_or_two_long_lines_and_is_never_printed() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Address;
 use crate::codes::NO_QUORUM;
-use crate::unreached::{Unreached, denial};
+use crate::unreached::{Unreached, certificate_advice, denial};
 
 /// Codes whose error message already says that the outcome is unknown.
 const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
@@ -221,7 +221,9 @@ impl ClientError {
             Self::Unreachable { tried, reason, .. }
                 if tried.iter().any(Address::has_tls) && Unreached::of(reason).may_be_tls() =>
             {
-                "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
+                certificate_advice(reason).unwrap_or(
+                    "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)",
+                )
             }
             Self::Unreachable { .. } => {
                 "check that the nodes are running, that the addresses are correct, and that no firewall blocks them"

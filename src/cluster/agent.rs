@@ -1,6 +1,7 @@
 //! The agent, which reports on its node and runs operations on it. Also the `Host` trait, through which the
 //! agent reaches the rest of the node's process.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{Activity, NodeId, RestartTurn};
 use aspen_raft::RaftHandle;
 use aspen_service::Services;
-use aspen_service::doctor::Fingerprints;
+use aspen_service::doctor::Setup;
 use aspen_service::members::RaftCluster;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
@@ -64,8 +65,9 @@ pub trait Host: Send + Sync + 'static {
     /// Voters take turns so that only one restarts at a time.
     fn restart_turn(&self) -> Option<RestartTurn>;
 
-    /// The fingerprints of the node's current cluster secret and tokens.
-    fn fingerprints(&self) -> Fingerprints;
+    /// The node's settings that `aspen doctor` compares between members. `announced` are the addresses that
+    /// the node announces to its peers.
+    fn setup(&self, announced: &[SocketAddr]) -> Setup;
 
     /// The current log filter.
     fn log_filter(&self) -> String;

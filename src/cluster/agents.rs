@@ -12,13 +12,15 @@ use std::time::{Duration, Instant};
 use aspen_model::clock::now_ms;
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::status::{AgentReply, Diagnosis, MemberView};
-use aspen_model::{AgentError, AgentRequest, ClusterStatus, ClusterVersion, NodeId, NodeState};
+use aspen_model::{AgentError, AgentRequest, ClusterStatus, ClusterVersion, NodeId, NodeState, limits};
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_service::doctor::{self, Fingerprints};
+use aspen_service::Services;
+use aspen_service::doctor::{self, Quorum, Setup};
 use aspen_service::members::reconciler::{Poll, Report};
 use aspen_service::replica::Replica;
 use aspen_service::replica::reports::{Answer, CLOCKS_WAIT_MS, Call};
+use aspen_service::routing::replicated_state::ReplicatedState;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
@@ -26,7 +28,7 @@ use futures::stream::FuturesUnordered;
 
 use super::clocks;
 use super::control_plane::ActorCluster;
-use super::handler::timeout_of;
+use super::handler::{report_timeout, timeout_of};
 use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
@@ -40,8 +42,8 @@ const CHECK_INTERVAL_MS: u64 = 250;
 /// clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
-/// The first release that answers a request for its fingerprints. Earlier ones would drop the call.
-const FINGERPRINTS_SINCE: [u32; 3] = [0, 1, 7];
+/// The first release that answers a request for its [`Setup`]. Earlier ones would drop the call.
+const SETUP_SINCE: [u32; 3] = [0, 1, 7];
 
 /// Maximum length of a log filter that an operator sets on a node.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
@@ -54,12 +56,13 @@ pub struct Agents {
     actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
     replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
 }
 
 impl Agents {
     /// Creates an `Agents` that reaches each member's agent through that member's control actor.
-    pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>, replica: Arc<Replica>) -> Self {
-        Self { actors, cluster, replica }
+    pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>, services: &Services) -> Self {
+        Self { actors, cluster, replica: services.replica.clone(), state: services.state.clone() }
     }
 
     /// Returns a function that fetches the members' status reports, leaving out members that do not answer.
@@ -117,7 +120,10 @@ impl Agents {
     }
 
     async fn call(&self, node_id: NodeId, request: AgentRequest) -> AgentAnswer {
-        let timeout = timeout_of(&request);
+        let timeout = match request {
+            AgentRequest::Report => report_timeout(&self.replica.timings),
+            _ => timeout_of(&request),
+        };
         self.actors.operate(node_id, request, timeout).await
     }
 
@@ -157,20 +163,31 @@ impl Agents {
         views
     }
 
-    /// Fetches the fingerprints of a member's secrets, if that member has sent a report.
-    async fn fingerprints(&self, view: &MemberView) -> Option<(NodeId, Fingerprints)> {
+    /// Fetches the settings of a member that the doctor compares, if that member has sent a report.
+    async fn setup(&self, view: &MemberView) -> Option<(NodeId, Setup)> {
         let report = view.report.as_ref()?;
-        let fingerprints = if report.is_older_than(FINGERPRINTS_SINCE) {
+        let setup = if report.is_older_than(SETUP_SINCE) {
             // The secret of such a member has only one line, whose fingerprint is in its report.
             let secret = report.vitals.as_ref()?.declaration.as_ref()?.secret_check?;
-            Fingerprints { secrets: vec![secret], ..Fingerprints::default() }
+            Setup { secrets: vec![secret], ..Setup::default() }
         } else {
-            self.actors
-                .control_actor_of(view.node_id)?
-                .fingerprints(timeout_of(&AgentRequest::Report))
-                .await?
+            self.actors.control_actor_of(view.node_id)?.setup(report_timeout(&self.replica.timings)).await?
         };
-        Some((view.node_id, fingerprints))
+        Some((view.node_id, setup))
+    }
+
+    /// Asks Raft whether there is a quorum, for at most `timeout`, and only while this node has a leader.
+    async fn confirm_quorum(&self, timeout: Duration) -> Quorum {
+        let lost_leader = async {
+            while self.cluster.status().state == NodeState::Serving {
+                tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = lost_leader => Quorum::Unconfirmed,
+            quorum = Quorum::confirm(&self.state, timeout) => quorum,
+        }
     }
 
     fn is_member(&self, node_id: NodeId) -> bool {
@@ -205,6 +222,7 @@ impl NodeAgents for Agents {
     }
 
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError> {
+        let began = Instant::now();
         let mut status = self.cluster.status();
         let own = status.node_id;
         let joint_voters = self.cluster.joint_voters();
@@ -219,16 +237,24 @@ impl NodeAgents for Agents {
         for member in status.base.members.iter_mut().filter(|member| member.name.is_none()) {
             member.name = self.replica.name_of(member.node_id);
         }
-        let calls: Vec<_> = answers.iter().map(|(view, _)| self.fingerprints(view)).collect();
-        let fingerprints = join_all(calls).await.into_iter().flatten().collect();
+        let calls: Vec<_> = answers.iter().map(|(view, _)| self.setup(view)).collect();
+        let setups = join_all(calls).await.into_iter().flatten().collect();
         let unreachable = answers.iter().filter(|(view, _)| !view.reachable).map(|(view, _)| view.node_id);
         let occupants = unreachable.filter_map(|id| Some((id, self.actors.lost(id).occupant?))).collect();
-        Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers, &occupants, &fingerprints))
+        let diagnose = |quorum| {
+            doctor::diagnose(own, &status.members, &joint_voters, &answers, &occupants, &setups, quorum)
+        };
+        let diagnosis = diagnose(Quorum::Unconfirmed);
+        if diagnosis.is_available {
+            return Ok(diagnosis);
+        }
+        let left = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).saturating_sub(began.elapsed());
+        Ok(diagnose(self.confirm_quorum(left).await))
     }
 
     async fn share_chain_progress(&self) {
         let chain = &self.replica.chain;
-        let timeout = timeout_of(&AgentRequest::Report);
+        let timeout = report_timeout(&self.replica.timings);
         let exchange = |node_id| async move {
             // Skip members whose build does not support cluster version 5, because they would drop this call
             // without answering.

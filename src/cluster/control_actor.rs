@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
 use aspen_raft::forward::{ForwardError, ForwardRequest};
-use aspen_service::doctor::Fingerprints;
+use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use async_trait::async_trait;
 use bytesize::ByteSize;
@@ -61,8 +61,8 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// this node's own. Returns the newer of the two reports.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
-    /// The fingerprints of the node's current cluster secret and tokens.
-    fn fingerprints(&self) -> Fingerprints;
+    /// The node's settings that `aspen doctor` compares between members.
+    fn setup(&self) -> Setup;
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
     /// measurements are in progress.
@@ -217,9 +217,9 @@ impl ControlRef {
         self.call(|reply| ControlMessage::Top(Json::new(request), reply), timeout).await.ok()?
     }
 
-    /// Asks for the fingerprints of the member's secrets. Returns `None` if it has sent none, for whatever
-    /// reason.
-    pub(crate) async fn fingerprints(&self, timeout: Duration) -> Option<Fingerprints> {
+    /// Asks for the member's settings that `aspen doctor` compares. Returns `None` if it has sent none, for
+    /// whatever reason.
+    pub(crate) async fn setup(&self, timeout: Duration) -> Option<Setup> {
         self.call(ControlMessage::Fingerprints, timeout).await.ok()
     }
 
@@ -314,7 +314,7 @@ impl Actor for ControlActor {
             ControlMessage::Top(Json(request), reply) => {
                 state.spawn(reply, async move { handler.measure_load(request.ok()?).await });
             }
-            ControlMessage::Fingerprints(reply) => state.spawn(reply, async move { handler.fingerprints() }),
+            ControlMessage::Fingerprints(reply) => state.spawn(reply, async move { handler.setup() }),
             ControlMessage::Init(reply) => {
                 tracing::info!("the control actor takes a call from node {node_id}: init");
                 state.spawn(reply, async move { handler.init().await });

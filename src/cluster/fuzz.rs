@@ -3,7 +3,7 @@
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, NodeId};
 use aspen_raft::forward::ForwardRequest;
-use aspen_service::doctor::Fingerprints;
+use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use aspen_store::fuzz::Seeds;
 use ractor::BytesConvertable;
@@ -28,7 +28,7 @@ pub fn wire_agent(input: &[u8]) -> bool {
         b'h' => survives::<HashCall>(bytes),
         b'd' => survives::<Option<Hashed>>(bytes),
         b'b' => survives::<Option<ChainReport>>(bytes),
-        b'f' => survives::<Fingerprints>(bytes),
+        b'f' => survives::<Setup>(bytes),
         b't' => survives::<TopForm>(bytes),
         b'o' => survives::<Option<TopReplyForm>>(bytes),
         b'r' => {

@@ -11,8 +11,10 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::status::AgentReply;
 use aspen_model::{AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
+use aspen_raft::consensus::start::ELECTION_WAN_TIMEOUT_MS;
+use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
-use aspen_service::doctor::Fingerprints;
+use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use aspen_service::replica::reports::POLLER_TIMEOUT_MS;
 use async_trait::async_trait;
@@ -25,9 +27,12 @@ use super::messages::{AgentAnswer, LeaderAnswer};
 use super::operations::AGENT_ELECTION_WAIT_MS;
 use super::{bundle, operations, report};
 
-/// Timeout for fetching one member's status report. It is short because the cluster overview asks all members
-/// in parallel, and must be complete within a second.
+/// The shortest timeout for fetching one member's status report. In a local network, the cluster overview asks
+/// all members in parallel, and must be complete within a second.
 const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
+
+/// The longest timeout for a status report, which is the shortest election timeout of the profile `wan`.
+const AGENT_REPORT_TIMEOUT_MAX_MS: u64 = ELECTION_WAN_TIMEOUT_MS.0;
 
 /// Timeout for a quick request, such as an election or a change of the log filter.
 const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
@@ -40,7 +45,8 @@ const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
 const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
 
 const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);
-const _: () = assert!(AGENT_REPORT_TIMEOUT_MS * 2 < POLLER_TIMEOUT_MS);
+const _: () = assert!(AGENT_REPORT_TIMEOUT_MAX_MS + AGENT_ANSWER_MARGIN_MS <= POLLER_TIMEOUT_MS);
+const _: () = assert!(AGENT_REPORT_TIMEOUT_MAX_MS * 2 < limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 const _: () = assert!(AGENT_ELECTION_WAIT_MS + AGENT_ANSWER_MARGIN_MS < AGENT_CALL_TIMEOUT_MS);
 const _: () = assert!(AGENT_CALL_TIMEOUT_MS < AGENT_SLOW_CALL_TIMEOUT_MS);
 const _: () = assert!(AGENT_SLOW_CALL_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
@@ -84,8 +90,8 @@ impl ControlHandler for Agent {
         self.service.replica.chain.last()
     }
 
-    fn fingerprints(&self) -> Fingerprints {
-        self.host.fingerprints()
+    fn setup(&self) -> Setup {
+        self.host.setup(&self.dialer.endpoint.own_peer().info.addresses)
     }
 
     async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm> {
@@ -97,7 +103,15 @@ impl ControlHandler for Agent {
     }
 }
 
-/// How long a caller waits for the answer to a request.
+/// How long a caller waits for another member's status report: as long as Raft waits for a leader before it
+/// suspects a failure.
+pub(crate) fn report_timeout(timings: &RaftTimings) -> Duration {
+    Duration::from_millis(
+        timings.election_timeout_min_ms.clamp(AGENT_REPORT_TIMEOUT_MS, AGENT_REPORT_TIMEOUT_MAX_MS),
+    )
+}
+
+/// How long a caller waits for the answer to a request, if the network adds no delay.
 pub(crate) fn timeout_of(request: &AgentRequest) -> Duration {
     Duration::from_millis(match request {
         AgentRequest::Report => AGENT_REPORT_TIMEOUT_MS,

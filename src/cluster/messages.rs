@@ -8,7 +8,7 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::status::AgentReply;
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
-use aspen_service::doctor::Fingerprints;
+use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use ractor::{BytesConvertable, RpcReplyPort};
 use ractor_cluster::RactorClusterMessage;
@@ -51,10 +51,10 @@ pub enum ControlMessage {
     /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.
     #[rpc]
     Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
-    /// Return the fingerprints of the node's secrets, for `aspen doctor`. Releases up to 0.1.6 do not know
-    /// this call.
+    /// Return the node's settings with fingerprints for its secrets, for `aspen doctor`. Releases up to
+    /// 0.1.6 do not know this call.
     #[rpc]
-    Fingerprints(RpcReplyPort<Json<Fingerprints>>),
+    Fingerprints(RpcReplyPort<Json<Setup>>),
 }
 
 /// A node's answer to a request for its status report, or for an operation such as a snapshot.

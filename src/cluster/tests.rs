@@ -13,7 +13,7 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::status::AgentReply;
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
-use aspen_service::doctor::Fingerprints;
+use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use async_trait::async_trait;
 use iroh::endpoint::{PortmapperConfig, presets};
@@ -81,8 +81,8 @@ impl ControlHandler for Stub {
         None
     }
 
-    fn fingerprints(&self) -> Fingerprints {
-        Fingerprints::default()
+    fn setup(&self) -> Setup {
+        Setup::default()
     }
 
     async fn measure_load(&self, _: TopForm) -> Option<TopReplyForm> {

@@ -1,7 +1,9 @@
 //! Decides which names a member's certificate has with `auto_tls`, and which URLs the member advertises.
 //!
 //! # Invariants
-//! The certificate names the host of every URL that the member advertises.
+//! - The certificate names the host of every URL that the member advertises.
+//! - It names every host in the list of members, so it does not matter which member a name leads to. That
+//!   gives away nothing, because each member has the key of the CA.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,6 +12,7 @@ use std::sync::Arc;
 use aspen_api::{IssuedCertificate, OwnCertificate, Tls, TlsSource};
 use aspen_store::metadata::Metadata;
 use aspen_transport::NodeEndpoint;
+use aspen_transport::network::address_book::host_names::HostName;
 use aspen_transport::network::interfaces;
 use tokio::sync::watch;
 
@@ -36,9 +39,23 @@ pub(crate) fn start(
         if let Some(secrets) = &settings.secrets {
             request.secrets = secrets.clone();
         }
-        request.names = names(&config, settings.own_hosts(&metadata), addresses(&config, &endpoint));
+        let own_hosts = settings.own_hosts(&metadata);
+        let hosts = [settings.listed_hosts(), own_hosts.clone()].concat();
+        request.names = names(&config, hosts, addresses(&config, &endpoint));
+        request.own_hosts = own_hosts
+            .into_iter()
+            .chain(recorded_hosts(&metadata))
+            .map(|host| host.to_ascii_lowercase())
+            .collect();
     });
     Ok(Tls::load(TlsSource { own: OwnCertificate::Issued(Arc::new(issued)), client_authorities })?)
+}
+
+/// Returns the hosts of `initial_cluster` that have led to this member. After a restart with another list, they
+/// still include the former one.
+fn recorded_hosts(metadata: &Metadata) -> Vec<String> {
+    let own = metadata.roster().keys.into_iter().filter(|(_, key)| *key == metadata.public_key());
+    own.filter_map(|(entry, _)| Some(HostName::of_member(&entry, 0).ok()?.host().to_owned())).collect()
 }
 
 /// Returns the IP addresses at which the client port can be reached.
@@ -53,11 +70,11 @@ fn addresses(config: &Config, endpoint: &NodeEndpoint) -> Vec<IpAddr> {
     addresses
 }
 
-fn names(config: &Config, own_hosts: Vec<String>, mut addresses: Vec<IpAddr>) -> BTreeSet<String> {
+fn names(config: &Config, hosts: Vec<String>, mut addresses: Vec<IpAddr>) -> BTreeSet<String> {
     addresses.retain(|ip| !ip.is_unspecified());
     addresses.extend([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
     let mut names = BTreeSet::from(["localhost".to_owned()]);
-    names.extend(own_hosts);
+    names.extend(hosts.into_iter().map(|host| host.to_ascii_lowercase()));
     names.extend(config.host_names().iter().filter_map(AllowedHost::name).map(str::to_owned));
     names.extend(addresses.iter().map(|ip| ip.to_canonical().to_string()));
     names

@@ -10,6 +10,7 @@ use aspen_store::metadata::Metadata;
 
 pub(crate) use self::initial_cluster::InitialCluster;
 use crate::config::{Config, ConfigError, Healing};
+use crate::tasks::secret_check;
 
 /// The default UDP port for connections between nodes, written as the suffix of a `host:port` string. It is
 /// stripped when a machine name is derived from such a string.
@@ -25,6 +26,8 @@ pub(crate) struct MemberSettings {
     pub names: Option<InitialCluster>,
     /// The cluster secret, if `initial_cluster` or `auto_tls` uses it.
     pub secrets: Option<ClusterSecrets>,
+    /// While the secret has two lines, the fingerprint of the one that the node had before.
+    pub old_secret: Option<u16>,
     host_name: String,
 }
 
@@ -34,7 +37,9 @@ impl MemberSettings {
     pub fn of(config: &Config, peers: Vec<Peer>) -> Result<Self, ConfigError> {
         let secrets = config.read_cluster_secret()?;
         let names = secrets.as_ref().and_then(|secrets| InitialCluster::of(config, secrets));
-        Ok(Self { config: config.clone(), peers, names, secrets, host_name: host_name() })
+        let old_secret =
+            secrets.as_ref().and_then(|secrets| secret_check::old_secret(&config.data_dir, secrets));
+        Ok(Self { config: config.clone(), peers, names, secrets, old_secret, host_name: host_name() })
     }
 
     /// Returns the host names, and then the IP addresses, of this machine's entry in `initial_cluster` or
@@ -45,8 +50,20 @@ impl MemberSettings {
         let listed = self.names.iter().flat_map(|listed| &listed.names);
         let own = listed.filter(|name| keys.get(&name.to_string()) == Some(&key));
         let mut hosts: Vec<String> = own.map(|name| name.host().to_owned()).collect();
+        hosts.extend(self.peer_hosts(|peer| peer.info.public_key == key));
+        hosts
+    }
+
+    /// Returns the host names and IP addresses of all members in `initial_cluster` or `peers`.
+    pub fn listed_hosts(&self) -> Vec<String> {
+        let by_name = self.names.iter().flat_map(|listed| &listed.names).map(|name| name.host().to_owned());
+        by_name.chain(self.peer_hosts(|_| self.config.declares_members())).collect()
+    }
+
+    fn peer_hosts(&self, is_wanted: impl Fn(&Peer) -> bool) -> Vec<String> {
+        let mut hosts = Vec::new();
         for (peer, setting) in self.peers.iter().zip(&self.config.peers) {
-            if peer.info.public_key == key {
+            if is_wanted(peer) {
                 hosts.extend(setting.host_names().iter().map(|name| name.host().to_owned()));
                 hosts.extend(peer.info.addresses.iter().map(|addr| addr.ip().to_string()));
             }

@@ -8,8 +8,12 @@
 
 mod access;
 mod advice;
+mod clocks;
 mod declarations;
 mod findings;
+mod quorum;
+mod reconnects;
+mod setup;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +22,10 @@ use aspen_model::status::{Diagnosis, MemberView};
 use aspen_model::{ClusterStatus, Loss, Member, MemberCheck, NodeId, NodeReport, Severity};
 use aspen_raft::clock_offset::ClockOffset;
 
-pub use self::access::Fingerprints;
+pub use self::clocks::CERTIFICATE_CLOCK_ERROR_MAX_S;
+pub use self::quorum::Quorum;
+use self::reconnects::Fragile;
+pub use self::setup::{BehindNat, Setup};
 pub use self::topology::Occupant;
 use self::topology::{Node, Outage, Topology};
 
@@ -32,9 +39,10 @@ pub fn diagnose(
     joint_voters: &[BTreeSet<NodeId>],
     answers: &[(MemberView, Option<ClockOffset>)],
     occupants: &BTreeMap<NodeId, Occupant>,
-    fingerprints: &BTreeMap<NodeId, Fingerprints>,
+    setups: &BTreeMap<NodeId, Setup>,
+    quorum: Quorum,
 ) -> Diagnosis {
-    let topology = Topology::new(own, members, joint_voters, answers, occupants);
+    let topology = Topology::new(own, members, joint_voters, answers, occupants, quorum);
     let named = topology.named(own);
     let own_report =
         answers.iter().find(|(view, _)| view.node_id == own).and_then(|(view, _)| view.report.as_ref());
@@ -46,26 +54,23 @@ pub fn diagnose(
         diagnosis.findings = findings;
         return diagnosis;
     }
-    let findings = findings::all(&named, own_report, &topology, fingerprints);
+    let fragile = reconnects::fragile(&topology, setups);
+    let findings = findings::all(&named, own_report, &topology, setups, &fragile);
     let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
     let is_available = topology.has_working_quorum() && topology.has_leader();
-    let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
-    let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });
-    let losses: Vec<Loss> = of_members
-        .chain(of_relays)
-        .map(|outage| Loss {
-            node_id: outage.node,
-            relay: outage.relay.map(str::to_owned),
-            is_survived: topology.has_quorum(outage),
-        })
-        .collect();
+    let loss = |outage: Outage<'_>| Loss {
+        node_id: outage.node,
+        relay: outage.relay.map(str::to_owned),
+        is_survived: topology.has_quorum(outage),
+    };
+    let losses: Vec<Loss> = topology.outages().into_iter().map(loss).collect();
     diagnosis.is_available = is_available;
     diagnosis.is_fault_tolerant =
         is_available && critical.is_none() && losses.iter().all(|loss| loss.is_survived);
     diagnosis.summary = match critical {
         _ if !is_available => format!("the cluster is unavailable from node {named}"),
         Some(finding) => format!("the cluster serves, but has the critical finding `{}`", finding.code),
-        None => summary(&topology, &losses),
+        None => summary(&topology, &fragile),
     };
     diagnosis.losses = losses;
     diagnosis.findings = findings;
@@ -99,17 +104,20 @@ pub fn report_of(status: ClusterStatus) -> NodeReport {
     }
 }
 
-fn summary(topology: &Topology<'_>, losses: &[Loss]) -> String {
-    let name = |loss: &Loss| match loss.node_id {
-        Some(node_id) if topology.nodes.len() == 1 => format!("node {node_id}"),
-        Some(node_id) => format!("node {}", topology.named(node_id)),
-        None => format!("the relay {}", loss.relay.as_deref().unwrap_or_default()),
-    };
-    let fatal: Vec<String> = losses.iter().filter(|loss| !loss.is_survived).map(name).collect();
-    if fatal.is_empty() {
-        return "the cluster survives the loss of any one member or relay".to_owned();
+fn summary(topology: &Topology<'_>, fragile: &[Fragile<'_>]) -> String {
+    let fatal = topology.outages().into_iter().filter(|outage| !topology.has_quorum(*outage));
+    let fatal: Vec<String> = fatal.map(|outage| topology.describe(outage)).collect();
+    let fragile: Vec<String> = fragile.iter().map(|fragile| topology.describe(fragile.outage)).collect();
+    if !fatal.is_empty() {
+        format!("the cluster does not survive the loss of {}", fatal.join(" or "))
+    } else if !fragile.is_empty() {
+        format!(
+            "the cluster survives the loss of {} only until a router gets a new address",
+            fragile.join(" or ")
+        )
+    } else {
+        "the cluster survives the loss of any one member or relay".to_owned()
     }
-    format!("the cluster does not survive the loss of {}", fatal.join(" or "))
 }
 
 fn check(node: &Node<'_>, members: &[Member]) -> MemberCheck {

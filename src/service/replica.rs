@@ -48,7 +48,7 @@ pub(crate) const HISTORY_FINDINGS: &str = "history";
 pub struct Replica {
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
-    pub(super) timings: RaftTimings,
+    pub timings: RaftTimings,
     pub(super) consensus: Arc<ConsensusState>,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) peers: Arc<dyn Peers>,

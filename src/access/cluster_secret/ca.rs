@@ -51,7 +51,9 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().expect("the system provides randomness");
+        // The curve is named, because rcgen's default differs between its versions.
+        let key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("the system provides randomness");
         let certificate = params.signed_by(&key, &Issuer::new(self.params(), self));
         (certificate.expect("a member's fields are valid").into(), key.into())
     }

@@ -8,6 +8,7 @@
 pub(crate) mod expiry;
 mod handshakes;
 pub(crate) mod issued;
+mod missing_names;
 mod summary;
 mod usability;
 
@@ -17,10 +18,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use aspen_client::tls::{CaFile, TlsFileError, identity, provider, read_certificates, read_key};
+use aspen_model::status::Finding;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
-use rustls::{CertificateError, ServerConfig};
+use rustls::{AlertDescription, CertificateError, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -136,6 +138,15 @@ impl Tls {
         clients.sort_by_key(|expiry| expiry.at);
         let in_force = self.0.in_force.borrow();
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
+    }
+
+    /// Reports the host names that programs may use, but that the certificate of `auto_tls` lacks. `node` names
+    /// this member.
+    pub fn missing_names(&self, node: &str) -> Vec<Finding> {
+        match &self.0.source.own {
+            OwnCertificate::Issued(issued) => issued.missing_names(node),
+            OwnCertificate::Files { .. } => Vec::new(),
+        }
     }
 
     /// Reads the TLS files now, and starts using them if they have changed. Files that cannot be read or
@@ -318,11 +329,17 @@ async fn has_hung_up(stream: &TcpStream) -> io::Result<bool> {
 }
 
 /// If `error` wraps an error from Aspen's certificate verifier, returns that inner error. rustls would print
-/// it in `Debug` format, which is hard to read.
+/// it in `Debug` format, which is hard to read. A client's refusal of the certificate gets advice.
 fn readable(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(own))) => {
             io::Error::new(error.kind(), own.clone())
+        }
+        Some(rustls::Error::AlertReceived(AlertDescription::BadCertificate)) => {
+            let message = format!(
+                "{error}. The client refuses this node's certificate: check its CA, and that the certificate has the host that it connects to. With auto_tls, allowed_hosts adds a host"
+            );
+            io::Error::new(error.kind(), message)
         }
         _ => error,
     }
@@ -378,6 +395,8 @@ impl Loaded {
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // Usually the client's first choice counts, so that a client without AES instructions gets ChaCha20.
+        config.ignore_client_order = aspen_client::tls::cipher_order::prefers_chacha20();
         Ok(Self { acceptor: Arc::new(config).into(), verifier, chain: summaries, expiries, certificates })
     }
 

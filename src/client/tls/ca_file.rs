@@ -11,6 +11,7 @@
 //! * Only a CA certificate is accepted as an issuer, whether it is listed or an intermediate.
 
 use std::path::Path;
+use std::time::Duration;
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
@@ -23,6 +24,11 @@ use webpki::{EndEntityCert, VerifiedPath};
 
 use super::usage::{Purpose, check_extensions, check_listed, is_ca, parse};
 use super::{TlsFileError, possession, provider, read_certificates, refusal};
+
+/// The start of the year 2000, when the CA of `auto_tls` begins. An earlier clock has not been set, as on a
+/// board without a battery, so a root's dates are checked at this time instead. The dates of all other
+/// certificates are still checked by the clock.
+const CLOCK_SET_MIN: Duration = Duration::from_secs(946_684_800);
 
 /// Verifies server or client certificates against the trusted certificates in a PEM file. The `Default` value
 /// trusts no certificate.
@@ -139,6 +145,7 @@ impl CaFile {
         purpose: Purpose,
     ) -> Result<(), webpki::Error> {
         let intermediates_count = path.intermediate_certificates().count();
+        let now = now.max(UnixTime::since_unix_epoch(CLOCK_SET_MIN));
         let mut result = Err(webpki::Error::UnknownIssuer);
         for (anchor, certificate) in self.issuers.roots.iter().zip(&self.issuer_certificates) {
             if result.is_err() && anchor == path.anchor() {

@@ -5,9 +5,11 @@ use aspen_model::{
     Declaration, DiskState, Listed, Member, NodeId, NodeState, PathType, PublicKey, Role, Severity,
 };
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_service::doctor::{Fingerprints, Occupant, diagnose};
+use aspen_service::doctor::{Occupant, Quorum, Setup, diagnose};
 
 use crate::test_reports::{drop_vitals, findings, healthy, report, vitals};
+
+mod nat;
 
 /// The relay on the machine of node 1.
 const RELAY: &str = "http://192.0.2.1:4602/";
@@ -17,8 +19,11 @@ struct Cluster {
     joint_voters: Vec<BTreeSet<NodeId>>,
     views: Vec<MemberView>,
     clock: Option<ClockOffset>,
+    /// The clocks that differ from `clock`.
+    clocks: BTreeMap<NodeId, ClockOffset>,
     occupants: BTreeMap<NodeId, Occupant>,
-    fingerprints: BTreeMap<NodeId, Fingerprints>,
+    setups: BTreeMap<NodeId, Setup>,
+    quorum: Quorum,
 }
 
 impl Cluster {
@@ -42,8 +47,10 @@ impl Cluster {
             views: healthy(count.into()),
             joint_voters: Vec::new(),
             clock: None,
+            clocks: BTreeMap::new(),
             occupants: BTreeMap::new(),
-            fingerprints: BTreeMap::new(),
+            setups: BTreeMap::new(),
+            quorum: Quorum::Unconfirmed,
         }
     }
 
@@ -88,8 +95,17 @@ impl Cluster {
     }
 
     fn diagnose(&self) -> Diagnosis {
-        let answers: Vec<_> = self.views.iter().map(|view| (view.clone(), self.clock)).collect();
-        diagnose(NodeId(1), &self.members, &self.joint_voters, &answers, &self.occupants, &self.fingerprints)
+        let clock = |view: &MemberView| self.clocks.get(&view.node_id).copied().or(self.clock);
+        let answers: Vec<_> = self.views.iter().map(|view| (view.clone(), clock(view))).collect();
+        diagnose(
+            NodeId(1),
+            &self.members,
+            &self.joint_voters,
+            &answers,
+            &self.occupants,
+            &self.setups,
+            self.quorum,
+        )
     }
 
     /// Checks the losses that are not survived, and the codes of the findings.
@@ -245,7 +261,7 @@ fn clocks_disks_versions_and_priorities_are_notes() {
     cluster.expect(&[], &[]);
     cluster.clock = Some(ClockOffset::measure(5_000, 2, 3_000));
     cluster.expect(&[], &["clock_offset"; 3]);
-    assert!(cluster.diagnose().findings[1].message.contains("node 2 is 2001 ms behind"));
+    assert!(cluster.diagnose().findings[1].message.contains("node 2 is 2 s behind"));
     cluster.clock = None;
     vitals(cluster.view(2)).fsync_us = Some(200_000);
     report(cluster.view(3)).version = "1.1.0".to_owned();
@@ -291,15 +307,16 @@ fn lists_are_compared_between_the_members_that_have_them() {
 }
 
 /// Three voters. Each letter stands for one line of a member's secret or token file.
-fn holding(lines: [&str; 3], fingerprints: fn(Vec<u16>) -> Fingerprints) -> Cluster {
-    let each = lines.map(|lines| fingerprints(lines.encode_utf16().collect()));
-    Cluster { fingerprints: (1..).map(NodeId).zip(each).collect(), ..Cluster::new(3, 0) }
+fn holding(lines: [&str; 3], setups: fn(Vec<u16>) -> Setup) -> Cluster {
+    let each = lines.map(|lines| setups(lines.encode_utf16().collect()));
+    Cluster { setups: (1..).map(NodeId).zip(each).collect(), ..Cluster::new(3, 0) }
 }
 
 #[test]
 fn secrets_differ_only_if_a_member_refuses_the_one_that_another_uses() {
-    let plain = |secrets| Fingerprints { secrets, ..Fingerprints::default() };
-    let derived = |secrets: Vec<u16>| Fingerprints { tokens: secrets.clone(), secrets, auto_tls: true };
+    let plain = |secrets| Setup { secrets, ..Setup::default() };
+    let derived =
+        |secrets: Vec<u16>| Setup { tokens: secrets.clone(), secrets, auto_tls: true, ..Setup::default() };
     holding(["a", "a", ""], plain).expect(&[], &[]);
     holding(["a", "a", ""], derived).expect(&[], &[]);
     for lines in [["ab", "a", "a"], ["ba", "ab", "ab"], ["b", "b", "ba"]] {
@@ -316,15 +333,76 @@ fn secrets_differ_only_if_a_member_refuses_the_one_that_another_uses() {
 }
 
 #[test]
+fn a_change_of_the_secret_is_reported_with_the_step_of_each_member() {
+    let changing = |secrets: Vec<u16>| Setup {
+        old_secret: (secrets.len() > 1).then_some(b'a'.into()),
+        secrets,
+        ..Setup::default()
+    };
+    for (lines, state, next) in [
+        (["ab", "a", "a"], "Step 1 is missing on 2, 3", "finish step 1"),
+        (["ab", "ab", "ab"], "old secret still comes first, on 1, 2, 3", "continue with step 2"),
+        (["ba", "ab", "ba"], "old secret still comes first, on 2.", "continue with step 2"),
+        (["ba", "ba", "ba"], "new secret comes first, on 1, 2, 3", "continue with step 3"),
+        (["b", "b", "ba"], "Step 3 is done on 1, 2", "continue with step 3"),
+    ] {
+        let finding = holding(lines, changing).diagnose().findings.remove(0);
+        assert!(finding.message.contains(state) && finding.action.contains(next), "{finding:?}");
+    }
+}
+
+#[test]
+fn bootstrap_is_compared_between_the_members_that_report_it() {
+    let setting = |letters: Vec<u16>| Setup {
+        is_manual: letters.first().map(|letter| *letter == u16::from(b'm')),
+        ..Setup::default()
+    };
+    holding(["m", "m", ""], setting).expect(&[], &[]);
+    holding(["a", "a", "a"], setting).expect(&[], &[]);
+    holding(["m", "a", "m"], setting).expect(&[], &["bootstrap_differs"]);
+}
+
+#[test]
+fn a_clock_that_spoils_a_certificate_is_blamed_on_its_member_wherever_the_doctor_runs() {
+    let mut cluster = holding([""; 3], |_| Setup { auto_tls: true, ..Setup::default() });
+    cluster.clock = Some(ClockOffset::default());
+    cluster.expect(&[], &["clock_wrong"; 3]);
+    cluster.views.iter_mut().for_each(|view| vitals(view).clock_ms = 1_800_000_000_000);
+    for (days, of, wrong) in
+        [(300, &[3][..], &[][..]), (-730, &[3], &[3]), (730, &[3], &[3]), (730, &[2, 3], &[1])]
+    {
+        let clock = ClockOffset { ahead_ms: days * 86_400_000, error_ms: 0 };
+        cluster.clocks = of.iter().map(|id| (NodeId(*id), clock)).collect();
+        let findings = cluster.diagnose().findings.into_iter().filter(|it| it.code == "clock_wrong");
+        assert_eq!(findings.map(|it| it.node_ids[0].0).collect::<Vec<_>>(), wrong, "{days} days on {of:?}");
+    }
+}
+
+#[test]
+fn a_quorum_that_raft_confirms_is_available_unless_a_disk_may_refuse_the_writes() {
+    let mut cluster = Cluster { quorum: Quorum::Confirmed, ..Cluster::new(3, 0) };
+    cluster.view(3).report = None;
+    report(cluster.view(2)).disk.as_mut().unwrap().state = DiskState::Exhausted;
+    assert!(!cluster.diagnose().is_available);
+    cluster.view(2).report = None;
+    cluster.expect(&["1", "2", "3"], &["member_down"; 2]);
+    assert!(cluster.diagnose().is_available);
+}
+
+#[test]
 fn auto_tls_on_only_some_members_is_reported() {
-    let if_secret =
-        |secrets: Vec<u16>| Fingerprints { auto_tls: !secrets.is_empty(), secrets, tokens: vec![1] };
+    let if_secret = |secrets: Vec<u16>| Setup {
+        auto_tls: !secrets.is_empty(),
+        secrets,
+        tokens: vec![1],
+        ..Setup::default()
+    };
     holding(["a", "a", ""], if_secret).expect(&[], &["auto_tls_differs"]);
 }
 
 #[test]
 fn tokens_differ_only_if_none_works_on_all_members() {
-    let tokens = |tokens| Fingerprints { tokens, ..Fingerprints::default() };
+    let tokens = |tokens| Setup { tokens, ..Setup::default() };
     for lines in [["", "", ""], ["", "a", "a"], ["ba", "a", "a"], ["ab", "ab", "b"]] {
         holding(lines, tokens).expect(&[], &[]);
     }

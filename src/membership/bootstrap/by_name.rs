@@ -130,10 +130,19 @@ fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p 
     };
     match poll.iter().filter(is_own).map(|(name, _)| name.as_str()).collect::<Vec<_>>()[..] {
         [name] => Ok(name),
-        [] => Err(format!(
-            "no name in initial_cluster leads to this node alone{}. Check its name and iroh_addr, or let it join with a ticket",
-            problems(poll, None).iter().map(|problem| format!("; {problem}")).collect::<String>()
-        )),
+        [] => {
+            let problems: String =
+                problems(poll, None).iter().map(|problem| format!("; {problem}")).collect();
+            let has_failed = poll.iter().any(|(_, reached)| matches!(reached[..], [Reached::Failed(_)]));
+            let check = if has_failed {
+                "If this node's name is not reachable, allow UDP to that port in the firewalls. Otherwise check"
+            } else {
+                "Check"
+            };
+            Err(format!(
+                "no name in initial_cluster leads to this node alone{problems}. {check} its name and iroh_addr, or let it join with a ticket"
+            ))
+        }
         ref names => {
             Err(format!("{} all lead to this node: each name must lead to its own node", names.join(", ")))
         }

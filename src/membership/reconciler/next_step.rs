@@ -256,7 +256,9 @@ impl<'a> Plan<'a> {
                 format!("start {}, or take it out of `{}`", down.label(), view.setting())
             }
             Some(down) => format!("start {}, or run `aspen member remove {}`", down.label(), down.id),
-            None => "start a third declared machine".to_owned(),
+            // The learners are promoted together once the last has caught up, which is reported above.
+            None if !behind.is_empty() && behind.iter().all(|new| new.answers()) => return None,
+            None => "wait for a third declared machine to join, and start it if it is down".to_owned(),
         };
         self.waits(
             &[first.id],

@@ -153,6 +153,13 @@ fn a_learner_votes_only_if_it_wants_to_and_the_cluster_can_lose_it() {
     cluster(1, 2).takes("promote 2");
     declared(1, 2).listing(&[1, 2], &[1, 2, 3]).waits("a third declared machine");
     declared(1, 3).listing(&[1, 2, 3], &[1, 2, 3]).takes("promote 2 and 3");
+    let behind = declared(1, 3).listing(&[1, 2, 3], &[1, 2, 3]).with(3, |it| it.contact = Contact::Answers);
+    let (step, findings) = next_step(&behind);
+    assert_eq!(step, None);
+    assert!(
+        matches!(&findings[..], [only] if only.message.contains("once it has caught up")),
+        "{findings:?}"
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 
-use super::{Config, home, secret_file};
+use super::{Bootstrap, Config, PeerSetting, home, secret_file};
 
 impl Config {
     /// Returns warnings about settings, paths and secret files that probably do not do what the operator
@@ -21,6 +21,11 @@ impl Config {
         if self.kv.history_revisions.is_some() && self.kv.history_min_age_s != HISTORY_MIN_AGE_S {
             let warning =
                 "kv.history_min_age_s has no effect while kv.history_revisions is set. Remove one of them";
+            warnings.push(warning.to_owned());
+        }
+        let declares_keys = self.peers.iter().any(|peer| matches!(peer, PeerSetting::Node(..)));
+        if self.bootstrap == Bootstrap::Manual && declares_keys && !self.declares_members() {
+            let warning = "with bootstrap = \"manual\", peers is not the list of members: the node forms no cluster with them, and the membership does not follow that list. If peers declares the members, set bootstrap = \"static\"";
             warnings.push(warning.to_owned());
         }
         warnings

@@ -88,7 +88,7 @@ pub(crate) async fn start(
         client_urls: Box::new(client_urls(resources)),
         serve_relay: resources.config.serve_relay.as_ref().map(ToString::to_string),
     }));
-    let agents = Arc::new(Agents::new(actors.clone(), cluster.clone(), services.replica.clone()));
+    let agents = Arc::new(Agents::new(actors.clone(), cluster.clone(), &services));
     let reconciler = Reconciler::new(services.clone(), agents.clone().declarations());
     // A failed send is ignored. It means that the actor has ended, which its supervisor reports.
     actor.cast(RaftMessage::Reconcile(Box::new(reconciler))).ok();

@@ -18,7 +18,7 @@ use aspen_service::{Services, timers};
 use aspen_store::files::corruption::what_to_do;
 use aspen_transport::peer::cause_report::{CONNECTION_FAILS, report_causes};
 use aspen_transport::peer::connection::left_on_relay::move_off_relay;
-use aspen_transport::peer::connection::standby;
+use aspen_transport::peer::connection::{quorum, standby};
 use aspen_transport::peer::discovery::announce::Announcer;
 use aspen_transport::peer::discovery::dns::resolve_host_names;
 use aspen_transport::peer::discovery::gossip::Gossip;
@@ -108,6 +108,7 @@ fn storage(
             cluster: Arc::clone(cluster),
         }),
         unix_socket: resources.config.unix_socket.clone(),
+        settings: resources.members.subscribe(),
     };
     tasks.keep_fallible("self-check", &check, SelfCheck::run);
     let scrubber = started.scrubber.clone();
@@ -171,6 +172,9 @@ fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }
     tasks.keep("host-names", dialer, resolve_host_names);
     tasks.keep("connection-failures", &(dialer.clone(), services.replica.clone()), |(dialer, replica)| {
         report_causes(dialer, Box::new(move |findings| replica.findings.set(CONNECTION_FAILS, findings)))
+    });
+    tasks.keep("dial-backoff", &(dialer.clone(), services.replica.clone()), |(dialer, replica)| {
+        quorum::follow(dialer, Box::new(move || replica.has_leader()))
     });
     tasks.keep("direct-paths", dialer, move_off_relay);
     tasks.keep("observed-addresses", dialer, report_observed_addresses);

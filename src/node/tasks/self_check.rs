@@ -17,8 +17,11 @@ use aspen_service::replica::Replica;
 use aspen_store::state::disk_space::NoSpace;
 use aspen_store::state::store::SNAPSHOT_DIR;
 use bytesize::ByteSize;
+use tokio::sync::watch;
 
 use super::certificate_check::CertificateCheck;
+use super::secret_check;
+use crate::declaration::MemberSettings;
 use crate::os::statvfs;
 
 /// The pause between two checks for problems of this machine. Each check only lists a few small directories.
@@ -39,6 +42,7 @@ pub(super) struct SelfCheck {
     pub tls: Option<Tls>,
     pub certificate: Option<CertificateCheck>,
     pub unix_socket: Option<PathBuf>,
+    pub settings: watch::Receiver<MemberSettings>,
 }
 
 impl SelfCheck {
@@ -66,7 +70,12 @@ impl SelfCheck {
         let now = Instant::now();
         let is_full = matches!(disk.status(now).state, DiskState::Full | DiskState::Exhausted);
         let without_inodes = dir.filter(|dir| is_full && statvfs::lacks_inodes(dir));
+        let secrets = self.settings.borrow().secrets.clone();
+        if let Some((dir, secrets)) = dir.zip(secrets.as_ref()) {
+            secret_check::remember(dir, secrets);
+        }
         let findings = [
+            secrets.and_then(|secrets| secret_check::joined(&node, &secrets)),
             self.certificate.as_ref().and_then(|check| check.finding(&node)),
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
@@ -79,7 +88,8 @@ impl SelfCheck {
             },
         ];
         let expiring = certificates(&node, self.tls.as_ref().map(Tls::expiring).unwrap_or_default());
-        expiring.into_iter().chain(findings.into_iter().flatten()).collect()
+        let names = self.tls.iter().flat_map(|tls| tls.missing_names(&node));
+        expiring.into_iter().chain(names).chain(findings.into_iter().flatten()).collect()
     }
 }
 

@@ -7,31 +7,15 @@ use std::collections::BTreeMap;
 
 use aspen_model::status::Finding;
 use aspen_model::{NodeId, Severity};
-use serde::{Deserialize, Serialize};
 
+use super::setup::Setup;
 use super::topology::{Node, Topology};
 
-/// Sixteen bits of a hash of each of a member's secrets. They are sent only to other members, and their JSON
-/// must stay stable.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Fingerprints {
-    /// The lines of the cluster secret. The member uses the first one, and accepts all.
-    pub secrets: Vec<u16>,
-    /// The node tokens that the member accepts.
-    pub tokens: Vec<u16>,
-    /// Whether the member's CA is derived from its cluster secret.
-    pub auto_tls: bool,
-}
+type Member<'a> = (&'a Node<'a>, &'a Setup);
 
-type Member<'a> = (&'a Node<'a>, &'a Fingerprints);
-
-pub(super) fn findings(
-    topology: &Topology<'_>,
-    fingerprints: &BTreeMap<NodeId, Fingerprints>,
-) -> Vec<Finding> {
+pub(super) fn findings(topology: &Topology<'_>, setups: &BTreeMap<NodeId, Setup>) -> Vec<Finding> {
     let members: Vec<Member<'_>> =
-        topology.nodes.iter().filter_map(|node| Some((node, fingerprints.get(&node.id())?))).collect();
+        topology.nodes.iter().filter_map(|node| Some((node, setups.get(&node.id())?))).collect();
     let mut findings = shared_urls(topology);
     let with_auto_tls: Vec<_> = members.iter().copied().filter(|(_, it)| it.auto_tls).collect();
     if differ_in_secrets(&with_auto_tls) {
@@ -73,10 +57,42 @@ fn secrets(members: &[Member<'_>], severity: Severity, effect: &str) -> Finding 
 /// stays valid.
 fn unfinished_change(members: &[Member<'_>]) -> Option<Finding> {
     let nodes = named(members, |it| it.secrets.len() > 1)?;
-    let message = format!("a change of the cluster secret is unfinished: two secrets are valid on {nodes}");
-    let action =
-        "finish the steps of \"Change the secret\" in docs/operating/secured-cluster.md on all members";
+    let mut message =
+        format!("a change of the cluster secret is unfinished: two secrets are valid on {nodes}");
+    let mut action = "finish the steps on all members";
+    if let Some(old) = members.iter().find_map(|(_, it)| it.old_secret) {
+        let steps =
+            grouped(members.iter().filter_map(|(node, it)| Some((step(&it.secrets, old)?, node.named()))));
+        for (step, nodes) in &steps {
+            let done = match step {
+                0 => "Step 1 is missing",
+                1 => "Step 1 is done, and the old secret still comes first,",
+                2 => "Step 2 is done, and the new secret comes first,",
+                _ => "Step 3 is done",
+            };
+            message = format!("{message}. {done} on {}", nodes.join(", "));
+        }
+        action = match steps.keys().next() {
+            Some(0) => "finish step 1, which adds the new secret",
+            Some(1) => {
+                "once every program has the new ca.pem, continue with step 2, which puts the new secret first"
+            }
+            _ => "continue with step 3, which drops the old secret",
+        };
+    }
+    let action = format!("{action}. See \"Change the secret\" in docs/operating/secured-cluster.md");
     Some(Finding::new(Severity::Warning, "secret_change_unfinished", message, action))
+}
+
+/// The number of steps that a member with the lines `secrets` has taken away from the secret `old`.
+fn step(secrets: &[u16], old: u16) -> Option<u8> {
+    Some(match secrets {
+        [] => return None,
+        [only] if *only == old => 0,
+        [_] => 3,
+        [first, ..] if *first == old => 1,
+        _ => 2,
+    })
 }
 
 fn mixed_auto_tls(members: &[Member<'_>]) -> Option<Finding> {
@@ -88,7 +104,7 @@ fn mixed_auto_tls(members: &[Member<'_>]) -> Option<Finding> {
 }
 
 /// Lists the members that meet `condition`, or returns `None` if none does.
-fn named(members: &[Member<'_>], condition: fn(&Fingerprints) -> bool) -> Option<String> {
+fn named(members: &[Member<'_>], condition: fn(&Setup) -> bool) -> Option<String> {
     let nodes: Vec<_> =
         members.iter().filter(|(_, it)| condition(it)).map(|(node, _)| node.named()).collect();
     (!nodes.is_empty()).then(|| nodes.join(", "))
@@ -106,7 +122,7 @@ fn tokens(members: &[Member<'_>]) -> Option<Finding> {
 }
 
 /// Lists the members in groups of the same fingerprint, such as "one on 1, 2; one on 3".
-fn holders(members: &[Member<'_>], fingerprint: fn(&Fingerprints) -> Option<&u16>) -> String {
+fn holders(members: &[Member<'_>], fingerprint: fn(&Setup) -> Option<&u16>) -> String {
     let groups = grouped(members.iter().filter_map(|(node, it)| Some((fingerprint(it)?, node.named()))));
     let mut each: Vec<String> = groups.values().map(|nodes| format!("one on {}", nodes.join(", "))).collect();
     // Every client can read the message, so its order must not depend on the secrets.

@@ -89,6 +89,7 @@ mod tests {
     use aspen_model::{Member, NodeId, Role};
 
     use super::*;
+    use crate::doctor::Quorum;
 
     fn advice_for(occupant: Option<Occupant>) -> String {
         let member = Member {
@@ -112,7 +113,7 @@ mod tests {
             clock: None,
             is_behind_leader: false,
         };
-        let topology = Topology { nodes: vec![node], joint_voters: &[] };
+        let topology = Topology { nodes: vec![node], joint_voters: &[], quorum: Quorum::Unconfirmed };
         bring_back(&topology, &topology.nodes[0])
     }
 

@@ -10,13 +10,10 @@ use aspen_model::status::{Finding, MemberReport};
 use aspen_model::{DiskState, NodeId, NodeState, Severity};
 use aspen_raft::consensus::observe::describe_joint;
 
+use super::reconnects::{self, Fragile};
 use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
-use super::{Fingerprints, access, advice, declarations};
+use super::{Setup, access, advice, clocks, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
-
-/// The doctor reports a member whose clock differs from this node's by more than this plus the measurement
-/// error. Consensus and leases do not compare clocks, but certificate expiry checks need correct clocks.
-const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
 /// The doctor reports a member whose average fsync takes longer than this. A spinning disk needs about a
 /// third of this time.
@@ -53,7 +50,8 @@ pub(super) fn all(
     own: &str,
     report: Option<&MemberReport>,
     topology: &Topology<'_>,
-    fingerprints: &BTreeMap<NodeId, Fingerprints>,
+    setups: &BTreeMap<NodeId, Setup>,
+    fragile: &[Fragile<'_>],
 ) -> Vec<Finding> {
     if topology.nodes.is_empty() {
         let action = "run `aspen status` to see what it waits for";
@@ -77,11 +75,13 @@ pub(super) fn all(
         }
     }
     findings.extend(declarations::lists(topology));
-    findings.extend(access::findings(topology, fingerprints));
+    findings.extend(declarations::bootstrap(topology, setups));
+    findings.extend(access::findings(topology, setups));
     findings.extend(relays(topology));
+    findings.extend(fragile.iter().map(|fragile| reconnects::finding(topology, fragile)));
     findings.extend(unused_relays(topology));
     findings.extend(paths(topology));
-    findings.extend(topology.nodes.iter().filter_map(|node| clock(own, node)));
+    findings.extend(clocks::findings(own, topology, setups));
     findings.extend(topology.nodes.iter().filter_map(slow_disk));
     findings.extend(versions(topology));
     findings.extend(priorities(topology));
@@ -232,19 +232,6 @@ fn paths(topology: &Topology<'_>) -> Vec<Finding> {
         .filter(|(one, other)| one.id() < other.id() && one.report.or(other.report).is_some())
         .filter_map(of_pair)
         .collect()
-}
-
-fn clock(own: &str, node: &Node<'_>) -> Option<Finding> {
-    let clock = node.clock?;
-    let (offset_ms, side) =
-        (clock.ahead_ms.unsigned_abs(), if clock.ahead_ms > 0 { "ahead of" } else { "behind" });
-    (offset_ms > CLOCK_OFFSET_MAX_MS + clock.error_ms).then(|| {
-        let message =
-            format!("the clock of node {} is {offset_ms} ms {side} that of node {own}", node.named());
-        let action =
-            "synchronize the clocks with NTP. The data is safe, but each node checks certificates and dates its logs by its own clock";
-        Finding::new(Severity::Note, "clock_offset", message, action)
-    })
 }
 
 fn slow_disk(node: &Node<'_>) -> Option<Finding> {

@@ -2,8 +2,8 @@
 //! when a member or a relay fails.
 //!
 //! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path
-//! between two remaining members is assumed to survive the failure. A relayed path survives if its relay
-//! does, or if both ends can switch to a relay that another running member serves.
+//! between two remaining members survives the failure, and `reconnects` asks whether it also lasts. A relayed
+//! path survives if its relay does, or if both ends can switch to a relay that another running member serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,6 +14,7 @@ use aspen_model::{Declaration, DiskState, Member, NodeId, NodeState, PathType, R
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 
+use super::quorum::Quorum;
 use crate::members::applicant::WAITS_TO_JOIN;
 
 /// A member counts as unhealthy if it has more than this many committed entries left to apply. The limit is
@@ -149,6 +150,7 @@ pub(super) struct Topology<'a> {
     /// During a joint membership change, the old and the new voter sets; a quorum then needs a majority of
     /// each. Empty otherwise.
     pub joint_voters: &'a [BTreeSet<NodeId>],
+    pub quorum: Quorum,
 }
 
 impl<'a> Topology<'a> {
@@ -158,6 +160,7 @@ impl<'a> Topology<'a> {
         joint_voters: &'a [BTreeSet<NodeId>],
         answers: &'a [(MemberView, Option<ClockOffset>)],
         occupants: &BTreeMap<NodeId, Occupant>,
+        quorum: Quorum,
     ) -> Self {
         let has_path = |from: NodeId, to: NodeId| {
             let report = answers
@@ -183,12 +186,29 @@ impl<'a> Topology<'a> {
                     && member.last_heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS),
             }
         };
-        Self { nodes: members.iter().map(node).collect(), joint_voters }
+        Self { nodes: members.iter().map(node).collect(), joint_voters, quorum }
     }
 
     /// A node's ID for a message, with its name if it is a member.
     pub fn named(&self, id: NodeId) -> String {
         self.nodes.iter().find(|node| node.id() == id).map_or_else(|| id.to_string(), Node::named)
+    }
+
+    /// Every single failure: first that of each member, and then that of each relay.
+    pub fn outages(&self) -> Vec<Outage<'a>> {
+        let of_members = self.nodes.iter().map(|node| Outage { node: Some(node.id()), relay: None });
+        of_members
+            .chain(self.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) }))
+            .collect()
+    }
+
+    /// Names what fails in an outage, for a message.
+    pub fn describe(&self, outage: Outage<'_>) -> String {
+        match outage.node {
+            Some(node_id) if self.nodes.len() == 1 => format!("node {node_id}"),
+            Some(node_id) => format!("node {}", self.named(node_id)),
+            None => format!("the relay {}", outage.relay.unwrap_or_default()),
+        }
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Node<'a>> {
@@ -208,13 +228,19 @@ impl<'a> Topology<'a> {
     /// Whether the cluster has a leader. This is inferred from any member reporting `Serving`, because a
     /// member serves only while it has a leader.
     pub fn has_leader(&self) -> bool {
-        self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
+        let serves = |node: &Node<'a>| node.report.is_some_and(|report| report.state == NodeState::Serving);
+        self.quorum == Quorum::Confirmed || self.nodes.iter().any(serves)
     }
 
     /// Whether a majority of the voters is connected and acknowledges entries at this moment. Voters count
     /// even if they lag, or their disk has only just recovered.
     pub fn has_working_quorum(&self) -> bool {
-        self.has_quorum_of(Node::is_working, |a, b| relays_between(a, b).is_some())
+        // A voter whose disk takes no entries still confirms its leader, so it may be what made the majority.
+        let cannot_write = |node: &Node<'a>| {
+            !node.is_working() && matches!(node.fault(), Some(Fault::Disk(_) | Fault::NoSpace))
+        };
+        self.quorum == Quorum::Confirmed && !self.voters().any(cannot_write)
+            || self.has_quorum_of(Node::is_working, |a, b| relays_between(a, b).is_some())
     }
 
     /// Whether a majority of the voters is running, in whatever state. If so, the cluster does not need
@@ -235,7 +261,7 @@ impl<'a> Topology<'a> {
             && self.has_quorum_without(outage.node, |a, b| relays_between(a, b).is_some())
     }
 
-    fn has_quorum_without(
+    pub fn has_quorum_without(
         &self,
         lost: Option<NodeId>,
         reaches: impl Fn(&Node<'a>, &Node<'a>) -> bool,
@@ -259,8 +285,26 @@ impl<'a> Topology<'a> {
         })
     }
 
-    fn stays_connected(&self, one: &Node<'a>, other: &Node<'a>, outage: Outage<'_>) -> bool {
-        let Some(relays) = relays_between(one, other) else { return false };
+    /// Whether two members keep their present connection in an outage, or move it to another relay.
+    pub fn stays_connected(&self, one: &Node<'a>, other: &Node<'a>, outage: Outage<'_>) -> bool {
+        relays_between(one, other).is_some_and(|relays| self.relays_last(one, other, &relays, outage))
+    }
+
+    /// Whether two members can still meet at a relay in an outage, whether or not they use it now.
+    pub fn keep_a_relay(&self, one: &Node<'a>, other: &Node<'a>, outage: Outage<'_>) -> bool {
+        let mut homes = [one, other].into_iter().filter_map(|node| node.member.relay_url.as_deref());
+        homes.any(|url| self.relays_last(one, other, &[plain(url)].into(), outage))
+            || relays_between(one, other)
+                .is_some_and(|relays| !relays.is_empty() && self.relays_last(one, other, &relays, outage))
+    }
+
+    fn relays_last(
+        &self,
+        one: &Node<'a>,
+        other: &Node<'a>,
+        relays: &BTreeSet<&str>,
+        outage: Outage<'_>,
+    ) -> bool {
         let lost_server = outage.node.or_else(|| self.server_of(outage.relay?));
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
@@ -273,7 +317,7 @@ impl<'a> Topology<'a> {
             && self
                 .relay_servers()
                 .any(|server| Some(server.id()) != lost_server && self.is_announced(server));
-        can_fail_over || !relays.into_iter().any(is_lost)
+        can_fail_over || !relays.iter().copied().any(is_lost)
     }
 
     /// Whether the other members know about the relay that `server` runs. They learn of it only if it is also

@@ -28,9 +28,9 @@ const IDLE_MAX_AGE: Duration = Duration::from_secs(10);
 /// under a new ID. The time is long enough for a machine to rejoin automatically.
 const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
 
-/// The longest that a reader waits for new reports from the members. Requests for reports end much sooner, so
+/// The longest that a reader waits for new reports from the members. Requests for reports end sooner, so
 /// this timeout expires only if the polling task is not running.
-pub const POLLER_TIMEOUT_MS: u64 = 2_000;
+pub const POLLER_TIMEOUT_MS: u64 = 3_500;
 
 /// How long a node that has begun to serve waits for the voters' first reports, from which it learns their
 /// clocks. This leaves time to connect, because a member retries a connection within a second.

@@ -1,5 +1,7 @@
 //! `aspen doctor` on real clusters.
 
+mod names_and_clocks;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

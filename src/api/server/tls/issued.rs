@@ -1,20 +1,25 @@
 //! The certificate that a member issues for itself with `auto_tls`.
 //!
 //! Each handshake checks whether the certificate still fits the clock, the member's names and the secret. So
-//! no client is shown an outdated one, and an idle node does no work.
+//! no client is shown an outdated one, and an idle node issues none.
 //!
 //! # Invariants
 //! The certificate's key is random, and never leaves the process.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::tls::provider;
+use aspen_model::status::Finding;
+use aspen_service::doctor::CERTIFICATE_CLOCK_ERROR_MAX_S;
 use aspen_store::mutex::lock;
 use rustls::pki_types::UnixTime;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+
+use super::missing_names::MissingNames;
 
 const DAY_S: u64 = 24 * 60 * 60;
 
@@ -27,14 +32,17 @@ const _: () = assert!(2 * VALIDITY_MARGIN_S < 825 * DAY_S, "Apple's systems refu
 /// A certificate is replaced once the clock has moved this far in either direction, which leaves most of the
 /// margin.
 const RENEW_AFTER_S: u64 = 30 * DAY_S;
+const _: () = assert!(VALIDITY_MARGIN_S - RENEW_AFTER_S == CERTIFICATE_CLOCK_ERROR_MAX_S);
 
 /// What a member's certificate is issued from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateRequest {
     /// The secret from which the CA is derived.
     pub secrets: ClusterSecrets,
-    /// The member's host names and IP addresses.
+    /// The host names and IP addresses that the certificate has.
     pub names: BTreeSet<String>,
+    /// The hosts that are known to lead to this member, from the present list of members or an earlier one.
+    pub own_hosts: BTreeSet<String>,
 }
 
 /// A member's certificate, which renews itself.
@@ -43,6 +51,7 @@ pub struct CertificateRequest {
 pub struct IssuedCertificate {
     update: Update,
     current: Mutex<Current>,
+    missing: Mutex<MissingNames>,
 }
 
 type Update = Box<dyn Fn(&mut CertificateRequest) + Send + Sync>;
@@ -60,17 +69,34 @@ impl IssuedCertificate {
         secrets: ClusterSecrets,
         update: impl Fn(&mut CertificateRequest) + Send + Sync + 'static,
     ) -> Self {
-        let mut request = CertificateRequest { secrets, names: BTreeSet::new() };
+        let mut request = CertificateRequest { secrets, names: BTreeSet::new(), own_hosts: BTreeSet::new() };
         update(&mut request);
+        let mut missing = MissingNames::default();
+        missing.follow(&request.own_hosts, &request.names, Instant::now());
         let current = Mutex::new(Current::issue(request, UnixTime::now().as_secs()));
-        Self { update: Box::new(update), current }
+        Self { update: Box::new(update), current, missing: Mutex::new(missing) }
+    }
+
+    /// Reports the names that programs may use, but that the certificate lacks.
+    pub(super) fn missing_names(&self, node: &str) -> Vec<Finding> {
+        self.wanted(&lock(&self.current));
+        lock(&self.missing).findings(node)
+    }
+
+    /// Returns what the certificate should be issued from now, and notes the names that it loses.
+    fn wanted(&self, current: &Current) -> CertificateRequest {
+        let mut request = current.request.clone();
+        (self.update)(&mut request);
+        lock(&self.missing).follow(&request.own_hosts, &request.names, Instant::now());
+        request
     }
 
     fn at(&self, now_s: u64) -> Arc<CertifiedKey> {
         let mut current = lock(&self.current);
-        let mut request = current.request.clone();
-        (self.update)(&mut request);
-        if request != current.request || now_s.abs_diff(current.issued_at_s) >= RENEW_AFTER_S {
+        let request = self.wanted(&current);
+        let has_changed =
+            request.names != current.request.names || request.secrets != current.request.secrets;
+        if has_changed || now_s.abs_diff(current.issued_at_s) >= RENEW_AFTER_S {
             *current = Current::issue(request, now_s);
         }
         current.key.clone()
@@ -78,8 +104,14 @@ impl IssuedCertificate {
 }
 
 impl ResolvesServerCert for IssuedCertificate {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.at(UnixTime::now().as_secs()))
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let key = self.at(UnixTime::now().as_secs());
+        if let Some(name) = hello.server_name().map(|name| name.trim_end_matches('.').to_ascii_lowercase())
+            && !lock(&self.current).request.names.contains(&name)
+        {
+            lock(&self.missing).note_asked(name, Instant::now());
+        }
+        Some(key)
     }
 }
 
@@ -146,7 +178,7 @@ mod tests {
         let (sender, wanted) = tokio::sync::watch::channel(("a", "berlin"));
         let issued = IssuedCertificate::new(secrets("a"), move |request| {
             let (letters, name) = *wanted.borrow();
-            *request = CertificateRequest { secrets: secrets(letters), names: [name.to_owned()].into() };
+            (request.secrets, request.names) = (secrets(letters), [name.to_owned()].into());
         });
         let now_s = UnixTime::now().as_secs();
         for (letters, name) in [("ab", "berlin"), ("ab", "::1"), ("ba", "::1")] {
@@ -156,6 +188,12 @@ mod tests {
             assert!(!is_accepted(&key, &letters[1..], name, now_s));
             assert_eq!(is_accepted(&key, "ab", "berlin", now_s), name == "berlin");
         }
+    }
+
+    #[test]
+    fn the_key_is_on_the_curve_that_every_client_supports() {
+        let key = for_berlin().at(0);
+        assert!(key.key.choose_scheme(&[rustls::SignatureScheme::ECDSA_NISTP256_SHA256]).is_some());
     }
 
     #[test]

@@ -76,6 +76,12 @@ fn each_name_must_lead_to_its_own_node() {
 }
 
 #[test]
+fn a_node_that_no_packet_reaches_suspects_a_firewall() {
+    assert_waits(of([&[down()], &[new(2)], &[new(3)]]), "allow UDP");
+    assert_waits(of([&[new(1)], &[new(2)], &[new(3)]]), "alone. Check its name");
+}
+
+#[test]
 fn a_member_at_any_address_of_a_name_prevents_a_bootstrap() {
     let decision = of([&[Reached::Own], &[new(4), member(2, ClusterId::random())], &[new(3)]]);
     assert!(matches!(decision, Decision::Join(_)), "{decision:?}");

@@ -34,7 +34,9 @@ fn a_number_or_a_list_in_quotes_is_shown_how_to_write_it() {
 fn a_setting_that_misses_its_purpose_gets_a_warning() {
     let key = iroh::SecretKey::generate().public();
     let client = format!("client_keys = [{{ name = 'ci', public_key = '{key}', prefixes = ['*'] }}]");
+    let manual = format!("bootstrap = 'manual'\npeers = [{{ node_id = 2, public_key = '{key}' }}]");
     for (text, part) in [
+        (&*manual.leak(), "peers is not the list of members"),
         ("roles.app.write = ['/service/*']", "begins with \"/service/\""),
         (&*client.leak(), "\"*\" of the client ci"),
         ("[kv]\nhistory_revisions = 9\nhistory_min_age_s = 9", "history_min_age_s has no effect"),

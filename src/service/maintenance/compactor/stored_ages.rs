@@ -5,19 +5,22 @@
 //!
 //! - The wall clock decides only once, after it has had time to be set. A later jump of the clock changes no
 //!   age.
+//! - History is only as old as a majority of the voters' clocks says, so one clock that is ahead ages nothing.
 //! - Revisions that are written after the node has first caught up get no age from here. Their stored times
 //!   may come from a clock that was not set yet.
 
 use std::time::Duration;
 
 use aspen_model::Revision;
-use aspen_model::clock::whole_second_ms;
+use aspen_model::clock::{now_ms, whole_second_ms};
+use aspen_raft::consensus::observe;
 use aspen_raft::ticks;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
 use tokio::time::Instant;
 
 use super::CHECK_INTERVAL_MS;
+use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 
 /// The longest wait for the clock to be set after a boot. A machine with a network needs far less.
@@ -46,7 +49,31 @@ pub(super) async fn read(
     // too.
     tokio::time::sleep(clock_wait(min_age)).await;
     state.replica.reports.await_time().await;
-    look_up(reader, inherited, min_age).await
+    look_up(reader, inherited, min_age, certain_time_ms(&state.replica)).await
+}
+
+/// Returns a time that has surely been reached. The cluster's time is not enough: while a voter is down, it is
+/// the later of the two other clocks.
+fn certain_time_ms(replica: &Replica) -> u64 {
+    let (own, voters) = observe::with_metrics(&replica.raft, |metrics| {
+        (metrics.id, metrics.membership_config.membership().voter_ids().collect::<Vec<_>>())
+    });
+    let read = |node_id| {
+        if node_id == own {
+            return Some(now_ms());
+        }
+        let (at, clock_ms) = replica.reports.last(node_id)?.clock?;
+        clock_ms.checked_add(u64::try_from(at.elapsed().as_millis()).ok()?)
+    };
+    let reached_ms = reached_by_majority(voters.iter().copied().filter_map(read).collect(), voters.len());
+    replica.reader().clock().now_ms().min(reached_ms.unwrap_or(u64::MAX))
+}
+
+/// Returns the latest time that the clocks of a majority have reached. If fewer clocks are known, returns the
+/// earliest of them.
+fn reached_by_majority(mut clocks_ms: Vec<u64>, voters_count: usize) -> Option<u64> {
+    clocks_ms.sort_unstable();
+    clocks_ms.get(clocks_ms.len().saturating_sub(voters_count / 2 + 1)).copied()
 }
 
 fn clock_wait(min_age: Duration) -> Duration {
@@ -57,8 +84,8 @@ async fn look_up(
     reader: &StateReader,
     up_to: Revision,
     min_age: Duration,
+    now_ms: u64,
 ) -> Result<Vec<(Instant, Revision)>, StateError> {
-    let now_ms = reader.clock().now_ms();
     let now = Instant::now();
     let mut found = Vec::new();
     for step in 0..STEPS_COUNT {
@@ -76,6 +103,24 @@ async fn look_up(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_minority_of_clocks_that_are_ahead_ages_nothing() {
+        for (clocks_ms, voters_count, reached_ms) in [
+            (&[5][..], 1, 5),
+            (&[900, 5], 2, 5),
+            (&[900, 5], 3, 5),
+            (&[900, 5, 0], 3, 5),
+            (&[900, 900, 5], 5, 5),
+            (&[900, 5], 5, 5),
+        ] {
+            assert_eq!(
+                reached_by_majority(clocks_ms.to_vec(), voters_count),
+                Some(reached_ms),
+                "{clocks_ms:?}"
+            );
+        }
+    }
 
     #[test]
     fn the_clock_is_trusted_after_a_tenth_of_the_setting_or_fifteen_minutes() {

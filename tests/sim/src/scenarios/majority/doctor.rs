@@ -3,7 +3,7 @@
 use aspen_model::status::MemberView;
 use aspen_model::{ClusterStatus, NodeId, NodeReport, PathType, PeerPath};
 use aspen_raft::backend::ClusterController;
-use aspen_service::doctor::diagnose;
+use aspen_service::doctor::{Quorum, diagnose};
 
 use crate::chance;
 use crate::cluster::Cluster;
@@ -19,7 +19,8 @@ pub(super) fn calls_safe(cluster: &Cluster) -> bool {
     let status = asked.status();
     let members = status.members.iter().filter_map(|member| controller(member.node_id));
     let answers: Vec<_> = members.map(|member| (view(member.status().base), None)).collect();
-    diagnose(status.node_id, &status.members, &asked.joint_voters(), &answers, &[].into(), &[].into())
+    let joint = asked.joint_voters();
+    diagnose(status.node_id, &status.members, &joint, &answers, &[].into(), &[].into(), Quorum::Unconfirmed)
         .is_fault_tolerant
 }
 

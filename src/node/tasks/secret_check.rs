@@ -1,0 +1,46 @@
+//! Watches the cluster secret for `aspen doctor`. It reports two secrets on one line, and remembers which of
+//! two lines is the old one, since their order changes during a change of the secret.
+//!
+//! # Invariants
+//! Only a fingerprint of sixteen bits is stored, and nothing but a message depends on it.
+
+use std::fs;
+use std::path::Path;
+
+use aspen_access::cluster_secret::ClusterSecrets;
+use aspen_model::Severity;
+use aspen_model::status::Finding;
+
+/// The file in the data directory with the fingerprint of the last secret that had one line.
+const FILE_NAME: &str = "secret-fingerprint";
+
+/// Stores the fingerprint of `secrets` in `dir`, unless they are being changed. This function blocks.
+pub(super) fn remember(dir: &Path, secrets: &ClusterSecrets) {
+    if let [only] = secrets.checks()[..]
+        && stored(dir) != Some(only)
+        && let Err(error) = fs::write(dir.join(FILE_NAME), format!("{only}\n"))
+    {
+        tracing::debug!("cannot write the file {FILE_NAME}: {error}");
+    }
+}
+
+/// If `secrets` has two lines, returns the fingerprint of the one that the node had before. This function
+/// blocks.
+pub(crate) fn old_secret(dir: &Path, secrets: &ClusterSecrets) -> Option<u16> {
+    let [first, second] = secrets.checks()[..] else { return None };
+    stored(dir).filter(|old| [first, second].contains(old))
+}
+
+fn stored(dir: &Path) -> Option<u16> {
+    fs::read_to_string(dir.join(FILE_NAME)).ok()?.trim_end().parse().ok()
+}
+
+pub(super) fn joined(node: &str, secrets: &ClusterSecrets) -> Option<Finding> {
+    secrets.looks_joined().then(|| {
+        let message = format!(
+            "the cluster secret of node {node} looks like two secrets on one line. Together they are a third secret, with another CA and token"
+        );
+        let action = "put a line end after the first secret, which ends with `=`, and restart the node. If the cluster was set up with this line, change the secret instead";
+        Finding::new(Severity::Warning, "secrets_joined", message, action)
+    })
+}
