@@ -9,7 +9,7 @@ use super::range::validate_key;
 use super::reply::Outcome;
 use super::request::Op;
 use super::request_op::Request as OneOf;
-use super::written::Written;
+use super::written::{Conflicting, Written};
 use super::{
     Admission, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, KeyRange, KvError,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, Reply, ReplyShare, Request, RequestOp,
@@ -119,16 +119,31 @@ impl Request {
         }
     }
 
-    /// Checks etcd's rule that a transaction must not put a key twice, or both put and delete the same key. A
-    /// nested transaction may still delete a key that an earlier nested transaction puts. For Aspen's own
-    /// API, this rule applies only in cluster version 1.
+    /// Checks that a transaction does not put a key twice, or both put and delete the same key. A nested
+    /// transaction may still delete a key that an earlier nested transaction puts. A request that breaks this
+    /// rule needs cluster version 2.
     ///
     /// # Errors
     ///
     /// [`KvError::DuplicateKey`].
     pub fn ensure_distinct_keys(&self) -> Result<(), KvError> {
+        self.ensure_no_conflict(Conflicting::AllDeletes)
+    }
+
+    /// Like [`Self::ensure_distinct_keys`], with etcd's exception: a transaction may delete a range without an
+    /// end, and also put keys in it.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::DuplicateKey`].
+    #[doc(hidden)]
+    pub fn ensure_distinct_keys_as_etcd(&self) -> Result<(), KvError> {
+        self.ensure_no_conflict(Conflicting::BoundedDeletes)
+    }
+
+    fn ensure_no_conflict(&self, conflicting: Conflicting) -> Result<(), KvError> {
         let Some(Op::Txn(txn)) = &self.op else { return Ok(()) };
-        [&txn.success, &txn.failure].into_iter().try_for_each(|list| Written::by(list).map(drop))
+        [&txn.success, &txn.failure].into_iter().try_for_each(|list| Written::by(list, conflicting).map(drop))
     }
 
     /// Checks the rules and limits that do not depend on configuration. A node also checks the request
@@ -441,6 +456,20 @@ mod tests {
         assert_eq!(Request::new(either).ensure_distinct_keys(), Ok(()));
         let repeated = Request::all(vec![put("a"), put("a")]);
         assert_eq!((repeated.validate(), repeated.needs()), (Ok(()), crate::ClusterVersion::SECOND));
+    }
+
+    #[test]
+    fn etcd_allows_a_put_only_into_a_deleted_range_without_an_end() {
+        let all = || delete(KeyRange::all());
+        for ops in [vec![all(), put("a")], vec![put("a"), all()], vec![nested(vec![all()], vec![]), put("a")]]
+        {
+            let request = Request::all(ops);
+            assert_eq!(request.ensure_distinct_keys_as_etcd(), Ok(()));
+            assert_eq!(request.needs(), crate::ClusterVersion::SECOND);
+        }
+        for other in [delete(KeyRange::prefix("a")), delete(KeyRange::key("a")), put("a")] {
+            assert!(Request::all(vec![all(), other, put("a")]).ensure_distinct_keys_as_etcd().is_err());
+        }
     }
 
     #[test]

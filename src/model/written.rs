@@ -9,6 +9,14 @@ use bytes::Bytes;
 use super::request_op::Request as OneOf;
 use super::{KeyRange, KvError, RequestOp, next_key};
 
+/// Which deletes conflict with a put of a key in their range.
+#[derive(Clone, Copy)]
+pub(super) enum Conflicting {
+    AllDeletes,
+    /// etcd's check overlooks a range without an end.
+    BoundedDeletes,
+}
+
 /// The keys that a list of operations may put or delete.
 #[derive(Default)]
 pub(super) struct Written<'r> {
@@ -19,16 +27,21 @@ pub(super) struct Written<'r> {
 }
 
 impl<'r> Written<'r> {
-    pub(super) fn by(ops: &'r [RequestOp]) -> Result<Self, KvError> {
+    pub(super) fn by(ops: &'r [RequestOp], conflicting: Conflicting) -> Result<Self, KvError> {
         let mut all = Self::default();
         for op in ops {
             if let Some(OneOf::RequestDeleteRange(delete)) = &op.request {
-                all.delete_range(delete.range());
+                let range = delete.range();
+                let is_bounded = !matches!(range.bounds().1, Bound::Unbounded);
+                if is_bounded || matches!(conflicting, Conflicting::AllDeletes) {
+                    all.delete_range(range);
+                }
             }
         }
         for op in ops {
             let Some(OneOf::RequestTxn(txn)) = &op.request else { continue };
-            let (success, failure) = (Self::by(&txn.success)?, Self::by(&txn.failure)?);
+            let success = Self::by(&txn.success, conflicting)?;
+            let failure = Self::by(&txn.failure, conflicting)?;
             // Take the union of the two branches' puts. Only one branch runs, so a key that both branches put
             // is not a duplicate.
             for key in success.puts.union(&failure.puts) {

@@ -138,7 +138,7 @@ impl KvService {
     pub async fn change_keys(&self, mut logged: LoggedRequest) -> Result<Answer, KvError> {
         self.check(&logged)?;
         let request = &mut logged.request;
-        request.ensure_distinct_keys()?;
+        request.ensure_distinct_keys_as_etcd()?;
         if let Some(txn) = as_read(request) {
             return Box::pin(self.read_txn(std::mem::take(txn))).await;
         }

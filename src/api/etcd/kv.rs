@@ -3,7 +3,7 @@
 use aspen_model::response_op::Response;
 use aspen_model::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, Reply, Request, ResponseHeader, TxnRequest, request,
+    RangeResponse, Reply, Request, ResponseHeader, TxnRequest, TxnResponse, request,
 };
 use aspen_raft::backend::KeyValueStore;
 use aspen_service::read::answer::Answer;
@@ -73,7 +73,12 @@ impl Etcd {
     }
 
     fn with_headers(&self, mut answer: Answer) -> Result<Answer, Refusal> {
-        set_headers(&mut answer.response, self.header(answer.revision)?, answer.revision.into());
+        let revision = i64::from(answer.revision);
+        if let Response::ResponseTxn(txn) = &mut answer.response {
+            let mut before = revision - i64::from(changes_keys(txn));
+            set_inner_headers(txn, &mut before, revision);
+        }
+        *header_of(&mut answer.response) = self.header(revision)?;
         Ok(answer)
     }
 }
@@ -130,18 +135,39 @@ pub(super) async fn txn(
     etcd.change_keys(&caller, request).await
 }
 
-/// Sets `header` on `response`. Responses nested in a transaction get a header that has only `revision`.
-fn set_headers(response: &mut Response, header: Option<ResponseHeader>, revision: i64) {
-    match response {
-        Response::ResponseRange(range) => range.header = header,
-        Response::ResponsePut(put) => put.header = header,
-        Response::ResponseDeleteRange(delete) => delete.header = header,
-        Response::ResponseTxn(txn) => {
-            txn.header = header;
-            for inner in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
-                set_headers(inner, Some(ResponseHeader { revision, ..ResponseHeader::default() }), revision);
-            }
+/// Gives each of a transaction's responses a header that has only a revision: the one that its operation saw.
+/// `seen` starts as the revision before the transaction, and becomes `last` with the first change. So a watch
+/// that continues from a range gets the changes that came after that range.
+fn set_inner_headers(txn: &mut TxnResponse, seen: &mut i64, last: i64) {
+    for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+        if let Response::ResponseTxn(nested) = response {
+            set_inner_headers(nested, seen, last);
+        } else if is_change(response) {
+            *seen = last;
         }
+        *header_of(response) = Some(ResponseHeader { revision: *seen, ..ResponseHeader::default() });
+    }
+}
+
+fn changes_keys(txn: &TxnResponse) -> bool {
+    txn.responses.iter().filter_map(|op| op.response.as_ref()).any(is_change)
+}
+
+fn is_change(response: &Response) -> bool {
+    match response {
+        Response::ResponseRange(_) => false,
+        Response::ResponsePut(_) => true,
+        Response::ResponseDeleteRange(delete) => delete.deleted > 0,
+        Response::ResponseTxn(txn) => changes_keys(txn),
+    }
+}
+
+fn header_of(response: &mut Response) -> &mut Option<ResponseHeader> {
+    match response {
+        Response::ResponseRange(range) => &mut range.header,
+        Response::ResponsePut(put) => &mut put.header,
+        Response::ResponseDeleteRange(delete) => &mut delete.header,
+        Response::ResponseTxn(txn) => &mut txn.header,
     }
 }
 

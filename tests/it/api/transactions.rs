@@ -145,3 +145,51 @@ fn a_range_that_is_too_large_for_a_write_is_cut() {
     let of_etcd = node.post("/v3/kv/txn", &json!({ "success": [range, put] })).ok();
     assert_eq!(of_etcd["responses"][0]["response_range"]["kvs"].as_array().unwrap().len(), 3);
 }
+
+fn of_etcd(kind: &str, key: &str, range_end: &str) -> Value {
+    json!({ format!("request_{kind}"): { "key": text(key), "range_end": text(range_end) } })
+}
+
+/// The revisions in the headers of a transaction's ranges, puts and deletes.
+fn revisions_in(txn: &Value) -> Vec<u64> {
+    let of_op = |op: &Value| match op.as_object().unwrap().iter().next().unwrap() {
+        (kind, nested) if kind == "response_txn" => revisions_in(nested),
+        (_, response) => vec![response["header"]["revision"].as_str().unwrap().parse().unwrap()],
+    };
+    txn["responses"].as_array().unwrap().iter().flat_map(of_op).collect()
+}
+
+#[test]
+fn operations_before_the_first_change_name_the_revision_before_the_transaction() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, base.path(), &[]);
+    node.start_serving();
+    // The value is too large for the applied reply, so a range of it is read from the history afterwards.
+    node.put("large", &"x".repeat(100_000));
+    let run = |ops: Value| revisions_in(&node.post("/v3/kv/txn", &json!({ "success": ops })).ok());
+    let (get, large) = (of_etcd("range", "a", ""), of_etcd("range", "large", ""));
+    let (put, delete) = (of_etcd("put", "a", ""), of_etcd("delete_range", "a", ""));
+    let nothing = of_etcd("delete_range", "absent", "");
+    assert_eq!(run(json!([get, large, nothing, put, get, large, nothing])), [2, 2, 2, 3, 3, 3, 3]);
+    assert_eq!(run(json!([get, { "request_txn": { "success": [get, delete] } }, get])), [3, 3, 4, 4]);
+    assert_eq!(run(json!([get, delete, get])), [4, 4, 4]);
+    assert_eq!(run(json!([get, large])), [4, 4]);
+}
+
+#[test]
+fn etcd_transaction_deletes_a_range_without_an_end_and_puts_a_key_in_it() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, base.path(), &[]);
+    node.start_serving();
+    node.put("k/old", "v");
+    let run = |ops: Value| node.post("/v3/kv/txn", &json!({ "success": ops }));
+    let keys_after = |ops: Value| {
+        let revision: u64 = run(ops).ok()["header"]["revision"].as_str().unwrap().parse().unwrap();
+        keys_at(&node, &json!(revision))
+    };
+    let (put, rest) = (of_etcd("put", "k/new", ""), of_etcd("delete_range", "k/", "\0"));
+    assert_eq!(keys_after(json!([rest, put])), ["k/new= v1"]);
+    assert_eq!(keys_after(json!([put, rest])), [""; 0]);
+    let refused = run(json!([of_etcd("delete_range", "k/", "k0"), put]));
+    assert!(refused.body.contains("duplicate key given in txn request"), "{refused:?}");
+}
