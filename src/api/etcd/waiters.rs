@@ -12,6 +12,7 @@ use aspen_model::{
     SortTarget, TxnRequest,
 };
 use aspen_raft::backend::KeyValueStore;
+use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::state::watch::{Notification, Watched};
 use bytes::Bytes;
 use tonic::Status;
@@ -37,6 +38,8 @@ pub(super) struct QueueEntry {
 struct KeyCleanup {
     etcd: Etcd,
     leave: TxnRequest,
+    /// The waiting client, who is the author of the deletion.
+    author: Bytes,
     /// Whether dropping this guard deletes the key.
     is_due: bool,
     /// The memory charge for the waiting client. If this guard deletes the key, the charge is held until the
@@ -50,14 +53,15 @@ impl Drop for KeyCleanup {
             return;
         }
         let etcd = self.etcd.clone();
-        let leave = std::mem::take(&mut self.leave);
+        let leave =
+            LoggedRequest::from(Request::new(std::mem::take(&mut self.leave))).by(self.author.clone());
         let charge = self.charge.take();
         tokio::spawn(async move {
             let _charge = charge;
             let Ok(service) = etcd.service() else { return };
             // Delete the key without a permission check, because the client may have lost its permissions
             // while it waited. Retrying is safe, because a second deletion changes nothing.
-            while service.kv.write(Request::new(leave.clone()).into()).await.is_err() {
+            while service.kv.write(leave.clone()).await.is_err() {
                 tokio::select! {
                     () = etcd.api.stopping.cancelled() => return,
                     () = tokio::time::sleep(LEAVE_RETRY_INTERVAL) => {}
@@ -140,8 +144,10 @@ impl Etcd {
         let bytes = CALL_BYTES + 3 * key.len() + value.len();
         let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
-        let put = |etcd: Etcd, caller, request| async move { etcd.put(&caller, request).await };
-        let entered = run(&self, &credentials, enter, put).await?;
+        let put = |etcd: Etcd, caller: Caller, request| async move {
+            etcd.put(&caller, request).await.map(|entered| (entered, caller.author()))
+        };
+        let (entered, author) = run(&self, &credentials, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
         // Make the cleanup delete the key only if this put is still its last write. A later write means that
@@ -150,7 +156,7 @@ impl Etcd {
         // A key that existed before this put may already hold the lock, so it must not be cleaned up yet.
         // `queue` enables the cleanup once it sees that an older key holds the lock.
         let is_due = entered.prev_kv.is_none();
-        let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge };
+        let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), author, is_due, charge };
         Ok((QueueEntry { key, created }, cleanup))
     }
 
