@@ -3,6 +3,7 @@
 //! Each method has one handler function, which both [`grpc`] and [`gateway`] call. Method names, error codes
 //! and error messages match etcd's, because clients rely on them. `docs/etcd.md` lists the differences.
 
+mod accounts;
 mod anonymous;
 mod auth;
 mod calls;
@@ -23,6 +24,7 @@ mod json;
 mod kv;
 pub(crate) mod lease;
 mod lock;
+mod login;
 mod long_reply;
 mod long_watch_response;
 mod maintenance;
@@ -31,6 +33,7 @@ mod method;
 mod outgoing;
 mod routes;
 mod snapshot;
+pub(crate) mod status;
 mod waiters;
 mod watch;
 
@@ -54,7 +57,7 @@ use crate::refusal::Refusal;
 
 /// The etcd version that the node reports. Clients choose features by it: kubeadm refuses versions below
 /// 3.5.24, and a Kubernetes API server requests watch progress from 3.5.13 on. Reporting 3.6 would make
-/// clients expect downgrades and further status fields.
+/// clients expect downgrades.
 pub(crate) const ETCD_VERSION: &str = "3.5.24";
 
 /// Time that a request with the metadata `hasleader` waits for this node to have a leader. An election
@@ -178,7 +181,7 @@ pub(crate) fn methods() -> Methods {
         .unary("etcdserverpb.Cluster/MemberList", &["cluster/member/list"], cluster::list)
         .unary("etcdserverpb.Cluster/MemberPromote", &["cluster/member/promote"], cluster::promote)
         .unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], maintenance::alarm)
-        .unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], maintenance::status)
+        .unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], status::status)
         .unary_as(
             Kind::Waits,
             "etcdserverpb.Maintenance/Defragment",
@@ -201,16 +204,16 @@ pub(crate) fn methods() -> Methods {
         .unary("etcdserverpb.Auth/AuthEnable", &["auth/enable"], auth::enable)
         .unary("etcdserverpb.Auth/AuthDisable", &["auth/disable"], auth::disable)
         .unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], auth::status)
-        .unary_as(Kind::LogsIn, "etcdserverpb.Auth/Authenticate", &["auth/authenticate"], auth::authenticate)
+        .unary_as(Kind::LogsIn, "etcdserverpb.Auth/Authenticate", &["auth/authenticate"], login::authenticate)
         .unary("etcdserverpb.Auth/UserAdd", &["auth/user/add"], auth::add_user)
-        .unary("etcdserverpb.Auth/UserGet", &["auth/user/get"], auth::get_user)
+        .unary("etcdserverpb.Auth/UserGet", &["auth/user/get"], accounts::get_user)
         .unary("etcdserverpb.Auth/UserList", &["auth/user/list"], auth::list_users)
         .unary("etcdserverpb.Auth/UserDelete", &["auth/user/delete"], auth::delete_user)
         .unary("etcdserverpb.Auth/UserChangePassword", &["auth/user/changepw"], auth::change_password)
         .unary("etcdserverpb.Auth/UserGrantRole", &["auth/user/grant"], auth::grant_role)
         .unary("etcdserverpb.Auth/UserRevokeRole", &["auth/user/revoke"], auth::revoke_role)
         .unary("etcdserverpb.Auth/RoleAdd", &["auth/role/add"], auth::add_role)
-        .unary("etcdserverpb.Auth/RoleGet", &["auth/role/get"], auth::get_role)
+        .unary("etcdserverpb.Auth/RoleGet", &["auth/role/get"], accounts::get_role)
         .unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], auth::list_roles)
         .unary("etcdserverpb.Auth/RoleDelete", &["auth/role/delete"], auth::delete_role)
         .unary("etcdserverpb.Auth/RoleGrantPermission", &["auth/role/grant"], auth::grant_permission)

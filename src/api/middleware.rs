@@ -54,10 +54,6 @@ const ETCD_PATHS: [&str; 6] =
 const FAST_PATHS: [&str; 6] =
     ["/read", "/write", "/history", "/leases", "/leases/{id}", "/leases/{id}/renew"];
 
-/// How long a request with an unknown client token may wait while this node fetches the leader's list of
-/// clients. The token may belong to a client that was just added.
-const NEW_CLIENT_WAIT_MS: u64 = 1_000;
-
 /// The middleware for the routes of Aspen's own API. It checks the sender's credentials and permissions, runs
 /// the handler, and logs and counts the response.
 pub(crate) async fn layer(
@@ -265,10 +261,10 @@ async fn admit(
     if kind == Kind::LogsIn {
         return Ok(());
     }
-    if let Some(token) = credentials.token() {
-        refresh_for_unknown_client(shared, token).await;
+    let mut caller = shared.caller(credentials)?;
+    if matches!(caller.who, Who::Nobody(_)) {
+        caller = Box::pin(shared.confirm_rejection(caller)).await?;
     }
-    let caller = shared.caller(credentials)?;
     caller.who.note_in(&credentials.trace);
     match (&caller.who, credentials.token()) {
         (Who::Nobody(_), None) if needs_token => {
@@ -296,24 +292,6 @@ async fn admit(
         _ => {}
     }
     Ok(shared.ensure_admitted(&caller)?)
-}
-
-/// If `token` looks like a client's token but this node does not know it, asks the leader for the current
-/// list of clients. Anyone can send such a token, so these lookups count against the node's limit on
-/// concurrent logins. At that limit, the lookup is skipped.
-pub(crate) async fn refresh_for_unknown_client(shared: &Shared, token: &[u8]) {
-    if let Some(service) = &shared.api.service
-        && looks_like_client_token(token)
-        && shared.api.access.client_with_token(token).is_none()
-        && let Ok(_place) = shared.logins.try_acquire()
-    {
-        tokio::time::timeout(
-            Duration::from_millis(NEW_CLIENT_WAIT_MS),
-            service.leader_reads.refresh().boxed(),
-        )
-        .await
-        .ok();
-    }
 }
 
 fn is_etcd_route(route: &str) -> bool {

@@ -15,7 +15,9 @@ use aspen_model::messages::DESCRIPTORS;
 use aspen_model::{KvError, limits};
 use aspen_service::read::reply_memory::{OPERATION_BYTES, UNCOUNTED_OPERATIONS_MAX_COUNT};
 use aspen_store::memory::fair_queue::Permit;
+use prost::Message as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use prost_reflect::prost_types::FileDescriptorSet;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
 use crate::Shared;
@@ -33,7 +35,10 @@ pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
 const DEPTH_MAX_COUNT: usize = 128;
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were generated with the messages")
+    let mut descriptors =
+        FileDescriptorSet::decode(DESCRIPTORS).expect("the descriptors were generated with the messages");
+    crate::etcd::status::add_fields(&mut descriptors);
+    DescriptorPool::from_file_descriptor_set(descriptors).expect("the added fields have unused numbers")
 });
 
 /// The descriptor of the protobuf message type with this full name.

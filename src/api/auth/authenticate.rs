@@ -38,6 +38,9 @@ pub(crate) struct Credentials {
     /// The client's own timeout for the request. It is read from the headers only for methods that need no
     /// credentials, such as logins.
     pub(crate) timeout: Option<Duration>,
+    /// Whether the client repeats a refused call on another member, as etcd's gRPC clients do. Like `timeout`,
+    /// it is set only for methods that need no credentials.
+    pub(crate) can_go_elsewhere: bool,
 }
 
 /// The token of one request.
@@ -85,6 +88,7 @@ impl Credentials {
             proxy,
             needs_leader,
             timeout: None,
+            can_go_elsewhere: false,
         }
     }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use aspen_model::status::MemberReport;
-use aspen_model::{AuthError, KeyRange, KvError};
+use aspen_model::{AuthError, KvError};
 use aspen_service::Services;
 use futures::FutureExt;
 
@@ -109,7 +109,6 @@ impl Shared {
         let has_only_socket =
             matches!((&caller.who, &sender.connection.channel), (Who::Anyone, Channel::Unix));
         let is_local_operator = || async { may_be_operator && self.ensure_operator(sender).await.is_ok() };
-        let may_read_all = || self.ensure_may_read(&caller, &KeyRange::all()).is_ok();
         match audience {
             _ if has_only_socket && audience.exceeds_keys() && self.api.access.needs_token() => {
                 self.ensure_administrator(&caller).await?;
@@ -118,9 +117,7 @@ impl Shared {
             Audience::UsersOrOperators if caller.ensure_user().is_err() && is_local_operator().await => {}
             Audience::Users | Audience::UsersOrOperators | Audience::Accounts => caller.ensure_user()?,
             Audience::AllKeys(access) => self.ensure_all_keys(&caller, access)?,
-            Audience::RootOrChainWriters
-                if caller.ensure_root().is_err() && may_read_all() && is_local_operator().await => {}
-            Audience::Root | Audience::RootOrChainWriters => caller.ensure_root()?,
+            Audience::Root => caller.ensure_root()?,
             Audience::Operators if may_be_operator && caller.ensure_root().is_err() => {
                 self.ensure_operator(sender).await?;
             }

@@ -30,6 +30,11 @@ pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
     parts.map(|part| HEXLOWER.encode(part)).join(".")
 }
 
+/// Whether `token` has the three parts of a user's token.
+pub(super) fn has_format(token: &[u8]) -> bool {
+    token.split(|byte| *byte == b'.').count() == 3
+}
+
 /// Returns the user and the login of `token`, however old it is. Returns `None` if the token is invalid.
 pub(super) fn verify(view: &AuthView, token: &[u8]) -> Result<Option<(User, Login)>, StateError> {
     let mut parts = token.split(|byte| *byte == b'.').map(|part| HEXLOWER.decode(part).ok());

@@ -44,6 +44,7 @@ pub(super) async fn grpc(
 ) -> Response {
     let mut sender = sender.clone();
     sender.timeout = grpc_timeout(request.headers());
+    sender.can_go_elsewhere = true;
     let answered = async {
         let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
         let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;

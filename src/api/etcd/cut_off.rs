@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use aspen_access::looks_like_client_token;
 use aspen_model::messages::etcdserverpb::{AuthenticateRequest, MemberListRequest};
-use aspen_model::{AuthError, KvError, ROOT, RangeRequest, TxnRequest};
+use aspen_model::{KvError, ROOT, RangeRequest, TxnRequest};
 use aspen_store::mutex::lock_anyway;
 use aspen_store::mvcc::tight::Tight;
 use bytes::Bytes;
@@ -75,8 +75,8 @@ pub(super) async fn log_in(
     let is_repeated = *lock_anyway(failed_login) == Some(mac);
     if !is_repeated || !etcd.is_cut_off() {
         let outcome = calls::call(etcd, method, sender, message).await;
-        let is_wrong = matches!(outcome, Err(Refusal::Kv(KvError::Auth(AuthError::BadPassword))));
-        let is_in_doubt = is_wrong && etcd.is_cut_off();
+        let is_unconfirmed = matches!(outcome, Err(Refusal::Kv(KvError::NoQuorum { .. })));
+        let is_in_doubt = is_unconfirmed && etcd.is_cut_off();
         *lock_anyway(failed_login) = is_in_doubt.then_some(mac);
         if !is_in_doubt {
             return outcome;

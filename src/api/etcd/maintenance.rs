@@ -1,4 +1,4 @@
-//! etcd's Maintenance service, except for snapshots.
+//! etcd's Maintenance service, except for the status and snapshots.
 
 use std::io::ErrorKind;
 
@@ -6,38 +6,16 @@ use aspen_model::messages::etcdserverpb::alarm_request::AlarmAction;
 use aspen_model::messages::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
-    StatusRequest, StatusResponse,
 };
-use aspen_model::{
-    ClusterError, DiskState, KeyRange, KvError, NodeId, NodeState, RangeRequest, Revision, Role, next_key,
-};
+use aspen_model::{ClusterError, DiskState, KeyRange, KvError, NodeId, RangeRequest, Revision, next_key};
 use aspen_raft::backend::KeyValueStore;
 use aspen_service::maintenance::disk::defragment::DefragmentError;
 use aspen_store::state::store::DefragError;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::{Caller, ETCD_VERSION, Etcd};
+use super::{Caller, Etcd};
 use crate::refusal::Refusal;
-
-pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
-    let status = etcd.api.cluster.status();
-    let bytes = i64::try_from(etcd.service()?.replica.reader().last_file_bytes()).unwrap_or(i64::MAX);
-    // Raft remembers its last leader, which may be this node, long after it has lost contact.
-    let has_leader = etcd.service()?.replica.has_leader();
-    Ok(StatusResponse {
-        header: etcd.header(status.revision)?,
-        version: ETCD_VERSION.to_owned(),
-        db_size: bytes,
-        db_size_in_use: bytes,
-        leader: status.leader.filter(|_| has_leader).map_or(0, |leader| leader.0),
-        raft_index: status.last_log_index.unwrap_or(0),
-        raft_applied_index: status.applied_index.unwrap_or(0),
-        raft_term: status.term,
-        errors: if status.state == NodeState::Serving { Vec::new() } else { vec![status.detail.clone()] },
-        is_learner: status.role == Role::Learner,
-    })
-}
 
 /// Lists a `NOSPACE` alarm for each member whose disk is full. Requests to set or clear alarms do nothing: an
 /// alarm ends by itself when the disk has space again.

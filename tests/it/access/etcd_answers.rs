@@ -224,3 +224,73 @@ fn the_api_v2_is_refused_in_a_way_that_no_client_takes_for_a_missing_key() {
         );
     }
 }
+
+#[test]
+fn client_sees_its_own_user_and_roles_and_no_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    let call =
+        |token: &str, method: &str, body| post(node.http(), token, &format!("/v3/auth/{method}"), &body);
+    let shared = json!({"permType": "READWRITE", "key": text("s"), "range_end": text("t")});
+    for role in ["shared", "other"] {
+        call(TOKEN, "role/add", json!({"name": role})).ok();
+    }
+    call(TOKEN, "role/grant", json!({"name": "shared", "perm": shared})).ok();
+    call(TOKEN, "user/add", json!({"name": "app", "password": "p"})).ok();
+    call(TOKEN, "user/grant", json!({"user": "app", "role": "other"})).ok();
+    let add = |name: &str, flags: &str| {
+        let mut add = aspen(dir.path());
+        add.args([
+            "--addr",
+            &node.http().to_string(),
+            "--token-file",
+            "token",
+            "client",
+            "add",
+            name,
+            "--token",
+        ]);
+        let added = add.current_dir(dir.path()).args(flags.split(' ')).output().unwrap();
+        assert!(added.status.success(), "{added:?}");
+        String::from_utf8(added.stdout).unwrap().trim().to_owned()
+    };
+    let roles =
+        |token: &str, name: &str| call(token, "user/get", json!({"name": name})).ok()["roles"].clone();
+    let granted =
+        |token: &str, role: &str| call(token, "role/get", json!({"role": role})).ok()["perm"].clone();
+
+    println!("phase: a client does not see the user who has its name");
+    let app = add("app", "--prefix a --role shared");
+    assert_eq!(roles(&app, "app"), json!(["shared", "client:app"]));
+    assert_eq!(roles(TOKEN, "app"), json!(["other"]));
+    assert_eq!(granted(&app, "shared"), json!([shared]));
+    let own = json!({"permType": "READWRITE", "key": text("a"), "range_end": text("b")});
+    assert_eq!(granted(&app, "client:app"), json!([own]));
+
+    println!("phase: a read-only client is promised no write");
+    let reader = add("reader", "--role shared --read-only");
+    assert_eq!(roles(&reader, "reader"), json!(["client:reader"]));
+    assert_eq!(granted(&reader, "client:reader"), json!([{"key": text("s"), "range_end": text("t")}]));
+    assert_eq!(call(&reader, "user/get", json!({"name": "app"})).status, 403);
+    for role in ["other", "client:app", "root"] {
+        assert_eq!(call(&reader, "role/get", json!({"role": role})).status, 403, "{role}");
+    }
+
+    println!("phase: an administrator has the role root, which was never added");
+    let admin = add("admin", "--role root");
+    assert_eq!(roles(&admin, "admin"), json!(["root"]));
+    assert_eq!(granted(&admin, "root")[0]["range_end"], text("\0"));
+
+    println!("phase: the status of authentication needs only admission");
+    assert_eq!([&*reader, ""].map(|token| call(token, "status", json!({})).status), [200, MISSING.0]);
+}
+
+#[test]
+fn endpoint_status_has_a_quota_and_a_storage_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    let status = post(node.http(), TOKEN, "/v3/maintenance/status", &json!({})).ok();
+    let bytes = |field: &str| status[field].as_str().map_or(0, |text| text.parse::<u64>().unwrap());
+    assert!(bytes("dbSizeQuota") > bytes("dbSize"), "{status}");
+    assert_eq!(status["storageVersion"], "3.5.0");
+}

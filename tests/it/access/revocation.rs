@@ -1,6 +1,7 @@
 //! Users whose rights change while their requests are under way.
 
 mod every_route;
+mod new_credentials;
 
 use serde_json::{Value, json};
 

@@ -60,7 +60,6 @@ fn every_port_needs_the_token_and_the_socket_only_for_administration() {
         post(extra, "a-token-of-enough-bytes", path, &json!({"name": "ann"})).ok();
     }
     for (method, body) in [
-        ("auth/status", "{}"),
         ("auth/user/list", "{}"),
         ("auth/role/list", "{}"),
         ("auth/user/get", r#"{"name": "ann"}"#),
@@ -70,7 +69,7 @@ fn every_port_needs_the_token_and_the_socket_only_for_administration() {
         let statuses = ["", "a-token-of-enough-bytes"].map(|token| call(&socket, token, method, body));
         assert_eq!(statuses, ["401", "200"], "{method}");
     }
-    for method in ["maintenance/status", "maintenance/hashkv", "cluster/member/list"] {
+    for method in ["auth/status", "maintenance/status", "maintenance/hashkv", "cluster/member/list"] {
         assert_eq!(call(&socket, "", method, "{}"), "200", "{method}");
     }
 

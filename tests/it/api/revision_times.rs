@@ -7,7 +7,7 @@ use aspen_model::clock::{now_ms, whole_second_ms};
 use serde_json::{Value, json};
 
 use crate::availability::clock_jumps::{Clock, add_users, log_in};
-use crate::support::bearer::{headers, post, text};
+use crate::support::bearer::{headers, post};
 use crate::support::cluster::Cluster;
 use crate::support::http::request;
 use crate::support::node::Node;
@@ -276,13 +276,12 @@ async fn operator_reads_what_backups_need_while_authentication_is_on() {
     assert!(run(&node, "backup --at 0s then").contains("1 key at revision 2"));
     assert!(!aspen(&node, "get k --at 0s").status.success());
 
-    println!("phase: the revision of permissions needs the permission to read all keys");
+    println!("phase: the revision of permissions needs no permission");
     let (ann, root) = (log_in(&node, "ann"), log_in(&node, "root"));
-    let status = |via: &str| request(node.http(), "POST", "/v3/auth/status", &(headers(&ann) + via), b"{}");
-    assert_eq!(status("").status, 403);
-    let perm = json!({"permType": "READ", "key": text("\0"), "range_end": text("\0")});
-    post(node.http(), &root, "/v3/auth/role/grant", &json!({"name": "app", "perm": perm})).ok();
-    assert_eq!([status("").status, status("via: test\r\n").status], [200, 403]);
+    for token in [&*ann, ""] {
+        let forwarded = headers(token) + "via: test\r\n";
+        assert_eq!(request(node.http(), "POST", "/v3/auth/status", &forwarded, b"{}").ok()["enabled"], true);
+    }
     post(node.http(), &root, "/v3/auth/disable", &json!({})).ok();
     let audit = node.get("/audit").ok();
     assert!(node.client().auth_revision().await.unwrap() > before);

@@ -199,16 +199,26 @@ fn publish(status: &DiskStatus, state_bytes: u64) {
     let flag = |is: bool| f64::from(u8::from(is));
     metrics::gauge!("aspen_disk_free_bytes").set(status.free_bytes.unwrap_or(0) as f64);
     metrics::gauge!("aspen_disk_reserve_bytes").set(status.reserve_bytes.unwrap_or(0) as f64);
-    let refusing = matches!(status.state, DiskState::Full | DiskState::Exhausted);
-    metrics::gauge!("aspen_disk_is_refusing").set(flag(refusing));
+    metrics::gauge!("aspen_disk_is_refusing").set(flag(is_refusing(status)));
     metrics::gauge!("aspen_disk_is_stalled").set(flag(status.state == DiskState::Stalled));
     metrics::gauge!("aspen_storage_fsync_under_way_seconds").set(status.sync_ms as f64 / 1_000.0);
-    if let Some((free, reserve)) = status.free_bytes.zip(status.reserve_bytes) {
-        // While the disk refuses writes, report no usable space even if more than the reserve is free. A full
-        // disk accepts writes again only once its free space is clearly above the reserve.
-        let usable = if refusing { 0 } else { free.saturating_sub(reserve) };
-        metrics::gauge!("etcd_server_quota_backend_bytes").set(state_bytes.saturating_add(usable) as f64);
+    if let Some(quota) = quota_bytes(status, state_bytes) {
+        metrics::gauge!("etcd_server_quota_backend_bytes").set(quota as f64);
     }
+}
+
+/// The size that a state of `state_bytes` can reach before writes are refused, which is the closest thing to
+/// etcd's quota. Returns `None` if the data is in memory.
+pub fn quota_bytes(status: &DiskStatus, state_bytes: u64) -> Option<u64> {
+    let (free, reserve) = status.free_bytes.zip(status.reserve_bytes)?;
+    // While the disk refuses writes, report no usable space even if more than the reserve is free. A full
+    // disk accepts writes again only once its free space is clearly above the reserve.
+    let usable = if is_refusing(status) { 0 } else { free.saturating_sub(reserve) };
+    Some(state_bytes.saturating_add(usable))
+}
+
+fn is_refusing(status: &DiskStatus) -> bool {
+    matches!(status.state, DiskState::Full | DiskState::Exhausted)
 }
 
 fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {

@@ -22,7 +22,7 @@ use crate::support::node::Node;
 const PROBES: [&str; 4] = ["/health", "/activity", "/metrics", "/iroh-metrics"];
 
 /// What a user without any role may call, beside the probes.
-const FOR_EVERY_USER: [&str; 23] = [
+const FOR_EVERY_USER: [&str; 25] = [
     "GET /cluster",
     "GET /doctor",
     "GET /nodes/{id}",
@@ -31,12 +31,14 @@ const FOR_EVERY_USER: [&str; 23] = [
     "GET /readable-prefixes",
     "GET /whoami",
     "GET /revision",
+    "GET /revision-authors",
     "GET /revision-times",
     "GET /leases",
     "POST /leases",
     "GET /leases/{id}",
     "DELETE /leases/{id}",
     "POST /leases/{id}/renew",
+    "GRPC /etcdserverpb.Auth/AuthStatus",
     "GRPC /etcdserverpb.Cluster/MemberList",
     "GRPC /etcdserverpb.Lease/LeaseGrant",
     "GRPC /etcdserverpb.Lease/LeaseKeepAlive",

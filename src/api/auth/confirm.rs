@@ -1,0 +1,52 @@
+//! Asks the leader before this member rejects a password or a token, because its own users and clients may be
+//! out of date. Some programs exit if their password is called wrong, but all of them retry after an outage.
+
+use aspen_access::looks_like_client_token;
+use aspen_model::KvError;
+use tokio::time::Instant;
+
+use super::authenticate::{Caller, Who};
+use super::user_token;
+use crate::error::ApiError;
+use crate::{LOGINS_MAX_COUNT, Shared};
+
+impl Shared {
+    /// Brings this member's users and clients up to date. Fails at once if the member is cut off.
+    pub(crate) async fn refresh_unless_cut_off(&self) -> Result<(), KvError> {
+        let Some(service) = &self.api.service else { return Ok(()) };
+        let began = Instant::now();
+        tokio::select! {
+            biased;
+            () = service.state.leader_contact.await_cut_off() => Err(KvError::NoQuorum {
+                waited_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+                reason: "only a leader can say whether these credentials are new or wrong".to_owned(),
+            }),
+            refreshed = service.leader_reads.refresh() => refreshed.map(drop),
+        }
+    }
+
+    /// If `caller` was rejected for a token that another member may accept, identifies it again with the
+    /// leader's users and clients. Fails if the token is a client's and no leader answers.
+    pub(crate) async fn confirm_rejection(&self, caller: Caller) -> Result<Caller, ApiError> {
+        let (Who::Nobody(_), Some(token)) = (&caller.who, caller.credentials().token()) else {
+            return Ok(caller);
+        };
+        if looks_like_client_token(token) {
+            self.refresh_for_anyone().await?;
+        } else if user_token::has_format(token) {
+            // Without a leader the rejection stands. It makes the user log in again, which even a member that
+            // is cut off can serve.
+            self.refresh_for_anyone().await.ok();
+        } else {
+            return Ok(caller);
+        }
+        Ok(self.caller(caller.credentials())?)
+    }
+
+    /// Anyone can send a token, so these requests to the leader count against the limit on concurrent logins.
+    async fn refresh_for_anyone(&self) -> Result<(), ApiError> {
+        let full = |_| ApiError::TooMany { what: "logins in progress", max_count: LOGINS_MAX_COUNT };
+        let _slot = self.logins.try_acquire().map_err(full)?;
+        Ok(self.refresh_unless_cut_off().await?)
+    }
+}

@@ -1,0 +1,90 @@
+//! Answers `etcdctl endpoint status`.
+//!
+//! The response has two fields that the released `StatusResponse` of `aspen-model` lacks, and that type
+//! cannot grow. So the response is declared again here, and the two fields are added to its descriptor.
+
+use aspen_model::messages::etcdserverpb::StatusRequest;
+use aspen_model::{NodeState, ResponseHeader, Role};
+use aspen_service::maintenance::disk::monitor::quota_bytes;
+use prost::{Message, Name};
+use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
+use prost_reflect::prost_types::{FieldDescriptorProto, FileDescriptorSet};
+
+use super::{Caller, ETCD_VERSION, Etcd};
+use crate::refusal::Refusal;
+
+/// The storage version of the etcd that [`ETCD_VERSION`] names. It has no patch level.
+const STORAGE_VERSION: &str = "3.5.0";
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(string, tag = "2")]
+    version: String,
+    #[prost(int64, tag = "3")]
+    db_size: i64,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+    #[prost(uint64, tag = "5")]
+    raft_index: u64,
+    #[prost(uint64, tag = "6")]
+    raft_term: u64,
+    #[prost(uint64, tag = "7")]
+    raft_applied_index: u64,
+    #[prost(string, repeated, tag = "8")]
+    errors: Vec<String>,
+    #[prost(int64, tag = "9")]
+    db_size_in_use: i64,
+    #[prost(bool, tag = "10")]
+    is_learner: bool,
+    #[prost(string, tag = "11")]
+    storage_version: String,
+    #[prost(int64, tag = "12")]
+    db_size_quota: i64,
+}
+
+impl Name for StatusResponse {
+    const NAME: &'static str = "StatusResponse";
+    const PACKAGE: &'static str = "etcdserverpb";
+}
+
+/// Adds the two fields to the descriptors, from which the JSON gateway takes their names.
+pub(crate) fn add_fields(descriptors: &mut FileDescriptorSet) {
+    let mut messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
+    let status = messages.find(|message| message.name() == StatusResponse::NAME);
+    let fields = [("storageVersion", 11, Type::String), ("dbSizeQuota", 12, Type::Int64)];
+    status.expect("all messages are described").field.extend(fields.map(|(name, number, kind)| {
+        FieldDescriptorProto {
+            name: Some(name.to_owned()),
+            number: Some(number),
+            label: Some(Label::Optional.into()),
+            r#type: Some(kind.into()),
+            ..FieldDescriptorProto::default()
+        }
+    }));
+}
+
+pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
+    let status = etcd.api.cluster.status();
+    let replica = &etcd.service()?.replica;
+    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let bytes = replica.reader().last_file_bytes();
+    let quota = quota_bytes(&replica.disk().status(std::time::Instant::now()), bytes);
+    // Raft remembers its last leader, which may be this node, long after it has lost contact.
+    let has_leader = replica.has_leader();
+    Ok(StatusResponse {
+        header: etcd.header(status.revision)?,
+        version: ETCD_VERSION.to_owned(),
+        db_size: signed(bytes),
+        db_size_in_use: signed(bytes),
+        leader: status.leader.filter(|_| has_leader).map_or(0, |leader| leader.0),
+        raft_index: status.last_log_index.unwrap_or(0),
+        raft_applied_index: status.applied_index.unwrap_or(0),
+        raft_term: status.term,
+        errors: if status.state == NodeState::Serving { Vec::new() } else { vec![status.detail.clone()] },
+        is_learner: status.role == Role::Learner,
+        storage_version: STORAGE_VERSION.to_owned(),
+        db_size_quota: quota.map_or(0, signed),
+    })
+}
