@@ -25,14 +25,19 @@ from tunnel_writer import PREFIX, TunnelWriter
 RECIPE = "operating/three-sites.md"
 BERLIN, PARIS, HOME = SITES = ("berlin", "paris", "home")
 HOMES = (PARIS, HOME)
+IDS = {name: number for number, name in enumerate(SITES, 1)}
 PUBLIC = {BERLIN: "203.0.113.1", DESK: "203.0.113.2", PARIS: "203.0.113.3", HOME: "203.0.113.4"}
 PRIVATE = {PARIS: "192.168.1.20", HOME: "192.168.1.30"}
 GATEWAY = "192.168.1.1"
 RECONNECTS_COUNT = int(os.environ.get("ASPEN_RECONNECTS", "100"))
+# The reconnects after which the homes get the ten seconds that they need to leave the relay. The number is odd, so that
+# both routers begin a series.
+SERIES_COUNT = 5
 # How often each home reconnects while another site is down.
 REPEATS_COUNT = 2
 # What the recipe promises after a DNS update. The other events take less.
 PAUSE_MAX_S = 30
+PATH_POLL_S = 0.3
 
 
 def interface(name: str, address: str, more: str = "") -> dict[str, str | bytes]:
@@ -111,6 +116,19 @@ class Sites:
             machine.replace_file("/etc/hosts", names(self.addresses))
         return self.measure(event)
 
+    def paths(self, name: str) -> list[tuple[int, str, str]]:
+        curl = f"curl -fsS --cacert /root/ca.pem --header @/root/login https://127.0.0.1:4600/nodes/{IDS[name]}"
+        peers = json.loads(self.machines[name].execute(curl)[1] or "{}").get("peers", [])
+        return [(peer["node_id"], peer.get("path_type"), peer.get("path")) for peer in peers]
+
+    def await_direct_path(self) -> float:
+        """Waits until the homes use each other's present public address, and returns the seconds that it took."""
+        began = time.monotonic()
+        for home, other in itertools.permutations(HOMES):
+            path = (IDS[other], "direct", f"{self.addresses[other]}:{IROH_PORT}")
+            wait_for(f"{home} to use {path}", lambda h=home, p=path: p in self.paths(h), WAIT_S, PATH_POLL_S)
+        return time.monotonic() - began
+
     def await_health(self) -> None:
         for name in SITES:
             self.machines[name].wait_until_succeeds("aspen wait-ready && aspen doctor", WAIT_S)
@@ -130,17 +148,26 @@ def set_up(sites: Sites) -> None:
         assert "permission denied" in sites.machines[HOME].fail(ETCDCTL_TIMEOUTS + "etcdctl put /other value 2>&1")
     with subtest("its checks pass"):
         doctor, backup = blocks(RECIPE, "Check the cluster", "sh")[0].splitlines()
-        sites.machines[DESK].wait_until_succeeds(f"{doctor} | grep 'survives the loss of any one'", WAIT_S)
+        verdict = sites.machines[DESK].wait_until_succeeds(doctor, WAIT_S)
+        assert "survives the loss of any one" in verdict and "three-sites.md" not in verdict, verdict
         assert ".backup" in sites.at_desk(backup)
     for name in SITES:
+        run_in(sites.machines[name], "/root", 'aspen ca >ca.pem; echo "authorization: Bearer $(aspen token)" >login')
         sites.start_writer(name)
 
 
 def reconnect_daily(sites: Sites) -> None:
     with subtest(f"writes resume after each of {RECONNECTS_COUNT} reconnects"):
         homes = itertools.islice(itertools.cycle(HOMES), RECONNECTS_COUNT)
-        pauses = [sites.reconnect(home, f"reconnect {number} at {home}") for number, home in enumerate(homes, 1)]
-        print(f"{'':17}the median is {statistics.median(pauses):.1f} s, and the longest {max(pauses):.1f} s")
+        pauses, detours = [], []
+        sites.await_direct_path()
+        for number, home in enumerate(homes, 1):
+            pauses.append(sites.reconnect(home, f"reconnect {number} at {home}"))
+            if number % SERIES_COUNT == 0 or number == RECONNECTS_COUNT:
+                detours.append(pauses[-1] + sites.await_direct_path())
+        for what, seconds in (("without writes", pauses), ("until the homes have a direct path", detours)):
+            print(f"{'':17}{what}: median {statistics.median(seconds):.1f} s, longest {max(seconds):.1f} s")
+        assert max(detours) <= PAUSE_MAX_S, "the homes stay on the relay"
 
 
 def lose_site(sites: Sites, lost: str) -> None:
@@ -174,7 +201,7 @@ def lose_members(sites: Sites) -> None:
 def stored(member: Driver) -> dict[str, int]:
     """The writers' keys on a member, each with its revision."""
     login = '--endpoints https://127.0.0.1:4600 --cacert /root/ca.pem --user "root:$(aspen token)"'
-    listed = member.succeed(f"{ETCDCTL_TIMEOUTS}aspen ca >/root/ca.pem; etcdctl {login} -w json get --prefix {PREFIX}")
+    listed = member.succeed(f"{ETCDCTL_TIMEOUTS}etcdctl {login} -w json get --prefix {PREFIX}")
     return {base64.b64decode(entry["key"]).decode(): entry["mod_revision"] for entry in json.loads(listed)["kvs"]}
 
 
