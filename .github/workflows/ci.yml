@@ -95,7 +95,7 @@ jobs:
           - tests/e2e/kubernetes-undo/run.sh
           - tests/e2e/migration/run.sh
           - tests/e2e/sizes/run.sh --scale 0.25
-          - tests/e2e/soak/run.sh two-of-five clock-jump years --years 30
+          - tests/e2e/soak/run.sh two-of-five long-dead clock-jump years --years 30
           - tests/e2e/soak/run.sh returns cannot-dial --addresses 1000
           - tests/e2e/upgrade/run.sh
     runs-on: ubuntu-24.04

@@ -21,12 +21,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aspen_membership::known::{DeclareError, Dismissed, KnownNodes};
 use aspen_membership::members::Members;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
-use iroh::address_lookup::MemoryLookup;
 use tokio::sync::{Notify, watch};
 
 use self::host_names::HostName;
-use super::interfaces::networks::Networks;
-use crate::ticket::node::endpoint_addr;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// The other nodes that this node knows, with their keys and addresses. Clones share the same data.
@@ -53,16 +50,6 @@ struct State {
     /// For each node's key, the host names that the settings give for the node, and the addresses that each
     /// name last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
-    lookup: Option<MemoryLookup>,
-    /// The loopback URL of this node's relay multiplexer, if it runs. The multiplexer is a local relay that
-    /// forwards datagrams to and from the real relays. iroh is given this URL in place of each node's real
-    /// relay.
-    loopback_relay: Option<String>,
-    /// The networks that the operator permits for direct paths. Before iroh is given another node's
-    /// addresses, those outside these networks are removed. So are those at which this node itself listens,
-    /// according to `bound`.
-    networks: Networks,
-    bound: Vec<SocketAddr>,
 }
 
 impl From<KnownNodes> for AddressBook {
@@ -90,7 +77,6 @@ impl AddressBook {
         state.known.declare(peer)?;
         state.heard.remove(&node_id);
         state.unverified.remove(&node_id);
-        state.publish(node_id);
         drop(state);
         self.notify();
         Ok(())
@@ -137,7 +123,6 @@ impl AddressBook {
         let mut state = self.lock();
         let dismissed = state.known.set_members(members);
         let keys = state.dismiss(dismissed);
-        state.publish_members();
         drop(state);
         self.notify();
         keys
@@ -162,8 +147,7 @@ impl AddressBook {
 
     /// Updates the address book with memberships that other nodes have reported. The closure `reports`
     /// applies them to `KnownNodes`, and returns the IDs of the nodes whose reports it accepted. If it
-    /// accepted any, this method passes the members' addresses to iroh, and notifies the address book's
-    /// subscribers.
+    /// accepted any, this method notifies the address book's subscribers.
     pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
@@ -180,7 +164,6 @@ impl AddressBook {
             }
         }
         state.forget_addresses_of_unknown_nodes();
-        state.publish_members();
         drop(state);
         self.notify();
     }
@@ -251,7 +234,6 @@ impl AddressBook {
         if before.as_ref() == Some(&info) && !had_unverified {
             return Vec::new();
         }
-        state.publish(node_id);
         drop(state);
         self.notify();
         let mut left = before.map_or_else(Vec::new, |before| before.addresses);
@@ -271,7 +253,6 @@ impl AddressBook {
             return;
         }
         state.unverified.insert(node_id, NodeInfo { public_key: *key, addresses, ..NodeInfo::default() });
-        state.publish(node_id);
         drop(state);
         self.notify();
     }
@@ -303,25 +284,6 @@ impl AddressBook {
         self.0.changed.subscribe()
     }
 
-    /// Passes the addresses of all known nodes to iroh's address `lookup`, now and after each change. It
-    /// leaves out the addresses that `networks` forbids, and those at which this node itself listens,
-    /// according to `bound`. If `loopback_relay` is set, it replaces each node's relay URL.
-    pub(crate) fn publish_to(
-        &self,
-        lookup: MemoryLookup,
-        loopback_relay: Option<String>,
-        networks: Networks,
-        bound: Vec<SocketAddr>,
-    ) {
-        let mut state = self.lock();
-        state.lookup = Some(lookup);
-        state.loopback_relay = loopback_relay;
-        (state.networks, state.bound) = (networks, bound);
-        for node_id in state.known.ids() {
-            state.publish(node_id);
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().expect("no code panics while it holds this lock")
     }
@@ -339,10 +301,6 @@ impl State {
             working: BTreeMap::new(),
             unverified: BTreeMap::new(),
             host_names: BTreeMap::new(),
-            lookup: None,
-            loopback_relay: None,
-            networks: Networks::default(),
-            bound: Vec::new(),
         }
     }
 
@@ -360,12 +318,6 @@ impl State {
         removed
     }
 
-    fn publish_members(&self) {
-        for node_id in self.known.members() {
-            self.publish(node_id);
-        }
-    }
-
     /// Forgets the addresses of nodes that are no longer known. That includes a node whose ID now has another
     /// key, because the ID then belongs to a different node.
     fn forget_addresses_of_unknown_nodes(&mut self) {
@@ -380,15 +332,6 @@ impl State {
         let mut working = std::mem::take(&mut self.working);
         working.retain(|key, _| self.known.admitted(key).is_some());
         self.working = working;
-    }
-
-    fn publish(&self, node_id: NodeId) {
-        let (Some(lookup), Some(mut info)) = (&self.lookup, self.merged(node_id)) else { return };
-        info.relay_url = info.relay_url.map(|own| self.loopback_relay.clone().unwrap_or(own));
-        self.networks.restrict(&mut info, &self.bound);
-        if let Some(addr) = endpoint_addr(&info) {
-            lookup.set_endpoint_info(addr);
-        }
     }
 }
 

@@ -12,6 +12,7 @@ pub mod netwatch;
 pub(crate) mod observed;
 mod own_addresses;
 mod packet_filter;
+pub(crate) mod peer_port;
 pub mod quic;
 pub mod reach;
 pub mod relay_pass;
@@ -27,7 +28,6 @@ use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::Metadata;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
-use iroh::address_lookup::MemoryLookup;
 use iroh::{Endpoint, EndpointAddr, RelayUrl, SecretKey, Watcher};
 use iroh_metrics::Registry;
 use iroh_relay::server::Metrics as RelayMetrics;
@@ -162,7 +162,6 @@ impl NodeEndpoint {
                 (for_iroh.relay, for_iroh.pass) = (Relay::Url(mux.url().clone()), None);
                 (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
             }
-            let lookup = MemoryLookup::new();
             let networks = settings.networks;
             let connections = Connections::default();
             let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
@@ -173,7 +172,6 @@ impl NodeEndpoint {
                 .builder(settings.secret_key, &outbound.behind(relays.as_deref()))
                 .map_err(refused)?
                 .alpns(wire::messages::accepted_alpns())
-                .address_lookup(lookup.clone())
                 .hooks(HandshakeCheck::new(
                     allowed_keys.clone(),
                     rejection_log.clone(),
@@ -183,8 +181,6 @@ impl NodeEndpoint {
                 .hooks(connections.clone())
                 .transport_config(quic(&settings.timeouts));
             let endpoint = netwatch::bind(builder).await.map_err(|error| refused(format!("{error:#}")))?;
-            let loopback_relay = relays.as_ref().map(|mux| mux.url().to_string());
-            book.publish_to(lookup, loopback_relay, networks.clone(), endpoint.bound_sockets());
             reach::ip_versions::warn_of_missing(reach.bind_addr, &endpoint.bound_sockets());
             let gate = DialGate::new(endpoint.clone(), connections.clone());
             let observed = ObservedAddresses::new(endpoint.clone());
@@ -272,6 +268,18 @@ impl NodeEndpoint {
             }
             _ => addr,
         })
+    }
+
+    /// Like [`Self::addr_of`], but adds what the address book knows about the node with the same key.
+    pub(crate) fn addr_with_known(&self, info: &NodeInfo) -> Option<EndpointAddr> {
+        let mut info = info.clone();
+        if let Some(known) =
+            self.book.admitted(&info.public_key).and_then(|node_id| self.book.to_dial(node_id))
+        {
+            info.addresses.extend(known.info.addresses);
+            info.relay_url = info.relay_url.or(known.info.relay_url);
+        }
+        self.addr_of(&info)
     }
 
     /// Investigates why a dial to the node in `info` has failed, and returns the causes that can be observed.

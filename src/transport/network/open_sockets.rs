@@ -20,6 +20,12 @@ pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     }
 }
 
+/// Whether [`for_each`] can list the descriptors now. It cannot without `/proc`, or at the limit on open files.
+pub(crate) fn can_list() -> bool {
+    // It needs two descriptors: one for the listing, and one for a duplicate.
+    std::fs::read_dir("/proc/self/fd").is_ok_and(|_listing| std::fs::read_dir("/proc/self/fd").is_ok())
+}
+
 #[expect(unsafe_code, reason = "safe wrappers require a descriptor that stays open")]
 fn carries_datagrams(number: RawFd) -> bool {
     let mut kind: libc::c_int = 0;

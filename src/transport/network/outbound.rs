@@ -32,7 +32,7 @@ use self::resolver::SystemResolver;
 use self::trust::SystemTrust;
 use self::upstream::Upstream;
 use super::cause::{Cause, of_paths};
-use super::crypto_provider::without_p384;
+use super::crypto_provider::{with_p384, without_p384};
 
 /// The resolver, the CAs and the proxy with which one endpoint reaches its relays. Clones share them, and one
 /// clone must live as long as the endpoint.
@@ -88,7 +88,7 @@ impl Outbound {
             .net_report_config(reports);
         // Disable the slow P-384 key exchange only if there are no relays. iroh uses one crypto provider for
         // peers and for relays, and the web server in front of a relay may accept only P-384.
-        let builder = if self.has_relays { builder } else { builder.crypto_provider(without_p384()) };
+        let builder = builder.crypto_provider(if self.has_relays { with_p384() } else { without_p384() });
         self.gateway.iter().fold(builder, |builder, gateway| builder.proxy_url(gateway.url.clone()))
     }
 

@@ -1,5 +1,6 @@
 //! Reports the causes of a running node's failed connections, in its log and to `aspen doctor`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use iroh::{RelayUrl, Watcher};
 use super::discovery::announce::Announcer;
 use crate::network::cause::Cause;
 use crate::network::endpoint::reach::{self, Relay};
+use crate::ticket::node::endpoint_id;
 use crate::{Dialer, NodeEndpoint};
 
 /// The code by which `aspen doctor` identifies a finding about a failed connection.
@@ -29,9 +31,10 @@ pub fn report_causes(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut before = Vec::new();
+        let mut of_peers = BTreeMap::new();
         loop {
             aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-            let found = findings(&dialer).await;
+            let found = findings(&dialer, &mut of_peers).await;
             before.retain(|finding| found.contains(finding));
             for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {
                 // Do not log findings of severity `Note`. The only such finding says that a proxy was
@@ -45,7 +48,8 @@ pub fn report_causes(
     })
 }
 
-async fn findings(dialer: &Dialer) -> Vec<Finding> {
+/// `of_peers` keeps the causes for each unreachable peer from one check to the next.
+async fn findings(dialer: &Dialer, of_peers: &mut BTreeMap<NodeId, Vec<Cause>>) -> Vec<Finding> {
     let endpoint = &dialer.endpoint;
     let finding = |target: &str, Cause { observation, action }: &Cause| {
         let message = format!("node {} cannot reach {target}: {observation}", dialer.node_id());
@@ -69,11 +73,14 @@ async fn findings(dialer: &Dialer) -> Vec<Finding> {
     of_relays.dedup();
     let mut found: Vec<_> = of_relays.iter().map(|cause| finding("a relay", cause)).collect();
     found.extend(of_bypassed_proxy(endpoint));
-    let checks: Vec<_> = peers.iter().map(|peer| of_peer(dialer, peer.node_id)).collect();
-    let of_peers = join_all(checks).await;
-    for (peer, causes) in peers.iter().zip(of_peers) {
-        let causes = causes.iter().flatten().filter(|cause| !of_relays.contains(cause));
-        found.extend(causes.map(|cause| finding(&format!("node {}", peer.node_id), cause)));
+    let mut earlier = std::mem::take(of_peers);
+    let checks: Vec<_> =
+        peers.iter().map(|peer| of_peer(dialer, peer.node_id, earlier.remove(&peer.node_id))).collect();
+    for (peer, causes) in peers.iter().zip(join_all(checks).await) {
+        let Some(causes) = causes else { continue };
+        let own = causes.iter().filter(|cause| !of_relays.contains(cause));
+        found.extend(own.map(|cause| finding(&format!("node {}", peer.node_id), cause)));
+        of_peers.insert(peer.node_id, causes);
     }
     found
 }
@@ -89,12 +96,16 @@ fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
 }
 
 /// Returns the known reasons why the peer `node_id` cannot be reached. Returns `None` if a connection to the
-/// peer is open, or if its last dial did not find it unreachable.
-async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
+/// peer is open, or if its last dial did not find it unreachable. While the dials to the peer pause, the probes
+/// do too, and the `earlier` causes are returned.
+async fn of_peer(dialer: &Dialer, node_id: NodeId, earlier: Option<Vec<Cause>>) -> Option<Vec<Cause>> {
     dialer.links.failures.lost_for(node_id)?;
     let info = dialer.book().to_dial(node_id)?.info;
     if !dialer.links.connections_of(info.public_key).is_empty() {
         return None;
+    }
+    if earlier.is_some() && dialer.endpoint.gate.backoff.is_paused(endpoint_id(&info.public_key)?) {
+        return earlier;
     }
     let mut causes = Vec::new();
     for (key, name) in dialer.book().host_names() {

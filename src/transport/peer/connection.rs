@@ -11,6 +11,7 @@ pub(crate) mod keep_alive;
 pub mod left_on_relay;
 pub(crate) mod links;
 mod peer_metrics;
+pub mod quorum;
 pub(crate) mod rate_limit;
 pub(crate) mod stall;
 pub mod standby;

@@ -9,6 +9,7 @@ mod rpc;
 pub(crate) mod screening;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -40,8 +41,10 @@ use super::rollback::Witnesses;
 use super::split::watch::SplitWatch;
 use super::tunnel::{TunnelServer, Tunnels};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::endpoint::peer_port;
 use crate::network::endpoint::quic::{let_loose, quic_of_peer, quic_of_unknown};
 use crate::ticket::node::public_key;
+use crate::wire::callee_hint::CalleeHint;
 use crate::wire::frame::StreamError;
 use crate::wire::messages::{HelloMessage, REFUSED, Refusal, accepted_alpns};
 use crate::wire::protocols::{Handler, Protocol};
@@ -55,6 +58,11 @@ pub enum ServeError {
     /// iroh closed the endpoint, because the address that it is bound to is gone.
     #[error("{0}")]
     AddressLost(String),
+    /// iroh closed a socket after a change of the machine's addresses, and could not bind it again.
+    #[error(
+        "the peer port, UDP {0}, was closed when this machine's addresses changed, and could not be opened again. The other nodes are not at fault. Start this node again, which its service does by itself"
+    )]
+    PortLost(SocketAddr),
 }
 
 /// Accepts connections, admits them, and passes each to the server of its protocol.
@@ -122,25 +130,40 @@ impl Server {
     /// Answers other nodes and clients until `stop` is cancelled.
     ///
     /// # Errors
-    /// [`ServeError`] if the endpoint dies.
+    /// [`ServeError`] if the endpoint dies, or loses its port.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
         Box::pin(async move {
             let server = Arc::new(self);
             let mut connections = JoinSet::new();
             connections.spawn(server.handlers.consensus.alarm.watch(keep_alive::run(server.dialer.clone())));
+            let mut vanished = Box::pin(peer_port::vanished(server.dialer.endpoint.iroh.clone()));
             loop {
                 let incoming = tokio::select! {
                     () = stop.cancelled() => return Ok(()),
+                    addr = &mut vanished => return Err(ServeError::PortLost(addr)),
                     Some(ended) = connections.join_next(), if !connections.is_empty() => {
                         log_panic(ended);
                         continue;
                     }
                     incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or_else(|| server.why_closed())?,
                 };
+                if server.is_for_another_node(&incoming) {
+                    incoming.ignore();
+                    continue;
+                }
                 let source = source_of(&incoming.remote_addr());
                 let Some((incoming, slot)) = server.let_enter(incoming, source) else { continue };
                 connections.spawn(server.clone().serve(incoming, source, slot));
             }
+        })
+    }
+
+    /// Whether a dial is meant for another known node, whose address this node has taken over. Any answer, even
+    /// a refusal, would fail that dial before the other node can answer at its new address.
+    fn is_for_another_node(&self, incoming: &Incoming) -> bool {
+        let own = CalleeHint::of(self.dialer.endpoint.iroh.id().as_bytes());
+        CalleeHint::read(incoming).filter(|hint| *hint != own).is_some_and(|hint| {
+            self.dialer.book().all().iter().any(|peer| CalleeHint::of(&peer.info.public_key.0) == hint)
         })
     }
 

@@ -4,7 +4,8 @@ use aspen_model::Peer;
 use aspen_service::doctor::Occupant;
 use iroh::endpoint::VarInt;
 
-use super::support::{Caller, Identity, TestNode};
+use super::support::{Caller, Identity, TestNode, introduce, two_nodes};
+use crate::LinkTimeouts;
 use crate::peer::bootstrap::join::BUSY;
 use crate::peer::connection::links::ConnectionClass;
 use crate::wire::messages::accepted_alpns;
@@ -41,4 +42,22 @@ async fn refusing_node_is_distinguished_from_one_with_another_key() {
     let other = TestNode::start(2).await;
     assert_finds(&node, &other.peer(), Occupant::Refusing).await;
     assert_finds(&node, &Identity::of(3).at(other.addr()), Occupant::OtherKey).await;
+}
+
+#[tokio::test]
+async fn a_dial_is_not_answered_by_a_known_node_that_has_taken_over_the_address() {
+    let (node, other) = two_nodes().await;
+    let identity = Identity::of(3);
+    for occupant in [&node, &other] {
+        let moved = identity.at(occupant.addr());
+        node.knows(&moved);
+        other.knows(&moved);
+        let error = node.transport.connection(moved.node_id, ConnectionClass::Control).await.unwrap_err();
+        assert_eq!(error.to_failure().occupant, None, "{error}");
+    }
+
+    // iroh still sends each dial to both old addresses.
+    let moved = TestNode::start_as(identity, LinkTimeouts::lan()).await;
+    introduce(&node, &moved);
+    node.transport.connection(moved.id(), ConnectionClass::Control).await.unwrap();
 }

@@ -19,6 +19,7 @@ use irpc::channel::{mpsc, oneshot};
 use irpc::rpc_requests;
 use serde::{Deserialize, Serialize};
 
+use super::callee_hint::CalleeHint;
 use super::mux::Numbered;
 pub(crate) use super::protocols::{
     ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY,
@@ -67,7 +68,8 @@ pub(crate) async fn connect_with(
     options: ConnectOptions,
 ) -> Result<Connection, ConnectError> {
     let alias = Protocol::named(alpn).and_then(|protocol| protocol.alias).map(<[u8]>::to_vec);
-    let options = options.with_additional_alpns(Vec::from_iter(alias));
+    let hint = CalleeHint::of(addr.id.as_bytes()).to_alpn();
+    let options = options.with_additional_alpns(alias.into_iter().chain([hint]).collect());
     Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
 }
 

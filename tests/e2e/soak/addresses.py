@@ -10,7 +10,7 @@ from argparse import Namespace
 
 from cluster import Cluster, Member, eventually
 from host import wait_for
-from lan import IPV6, batch
+from lan import IPV6, batch, sent_bytes
 from scenario import note, phase
 from writes import await_write, serve_without, verify_writes, writing
 
@@ -21,6 +21,11 @@ FOUND_MAX_S = 90
 HARMLESS_DIAL_MAX_COUNT = 100
 # A node should not use a temporary address, so there is no event to await. One that does use it takes about this long.
 TEMPORARY_LIFETIME_S = 0.5
+# From this long after a member's death on, the others send at most twice their idle traffic.
+CHEAP_AFTER_S = 180
+# The others dial a dead member once in this time.
+DIAL_PERIOD_S = 80
+IDLE_S = 20
 
 
 def await_learned(address: str, observers: list[Member]) -> None:
@@ -110,6 +115,38 @@ def cannot_dial(options: Namespace) -> None:
     with Cluster() as cluster:
         member = cluster.members[2]
         age_and_switch_off(cluster, [member], options)
+        with phase(f"{member.name} returns and cannot dial, and the others find it within {FOUND_MAX_S} s"):
+            member.machine.allow_only_replies()
+            bring_back(cluster, member, FOUND_MAX_S, options.addresses)
+
+
+def upload_rates(members: list[Member], seconds: float) -> list[float]:
+    """What each member sends, in kB/s."""
+    before = [sent_bytes(member.host) for member in members]
+    time.sleep(seconds)
+    return [(sent_bytes(member.host) - start) / seconds / 1000 for member, start in zip(members, before, strict=True)]
+
+
+def long_dead(options: Namespace) -> None:
+    """A member that is dead for minutes costs little traffic, and is still found if it cannot dial."""
+    with Cluster() as cluster:
+        *survivors, member = cluster.members
+        survivors[0].lead()
+        with phase(f"{member.name} has {options.addresses} addresses in turn, and then the cluster idles"):
+            move_often(cluster, member, options.addresses)
+            time.sleep(IDLE_S)
+            idle = upload_rates(survivors, IDLE_S)
+        with phase(f"{member.name} is dead, and the others send at most twice their idle traffic"):
+            # The ARP entries stay, so that the packets leave the survivors, as those to a distant member do.
+            for other in survivors:
+                neighbour = f"neighbour replace {member.machine.address} lladdr {member.machine.mac} dev eth0"
+                batch(other.host, [neighbour])
+            member.machine.unplug()
+            member.stop()
+            time.sleep(CHEAP_AFTER_S)
+            for other, before, now in zip(survivors, idle, upload_rates(survivors, DIAL_PERIOD_S), strict=True):
+                note(f"{other.name} sends {now:.1f} kB/s, and sent {before:.1f} kB/s when idle")
+                assert now <= 2 * before, f"the dead member costs {other.name} too much"
         with phase(f"{member.name} returns and cannot dial, and the others find it within {FOUND_MAX_S} s"):
             member.machine.allow_only_replies()
             bring_back(cluster, member, FOUND_MAX_S, options.addresses)

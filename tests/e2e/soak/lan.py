@@ -51,6 +51,11 @@ def send_queue_bytes(host: Host) -> int:
     return max((int(fields[4].partition(":")[0], 16) for fields in sockets), default=0)
 
 
+def sent_bytes(host: Host) -> int:
+    (interface,) = json.loads(host.run("ip -json -statistics link show dev eth0"))
+    return interface["stats64"]["tx"]["bytes"]
+
+
 class Lan:
     def __init__(self, network):
         self.network = network

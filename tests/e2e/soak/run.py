@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 import growth
-from addresses import cannot_dial, moved, returns, temporary_ipv6, two_of_five
+from addresses import cannot_dial, long_dead, moved, returns, temporary_ipv6, two_of_five
 from clock_jump import clock_jump
 from preload import build_preload
 from scenario import run
@@ -16,7 +16,7 @@ from years import years
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (years, moved, temporary_ipv6, two_of_five, connect, returns, cannot_dial, clock_jump)
+    for scenario in (years, moved, temporary_ipv6, two_of_five, connect, returns, cannot_dial, long_dead, clock_jump)
 }
 # `years` includes a member that moves, dies and returns. The workflow runs the costly rest each night.
 DEFAULT_SCENARIOS = ["years", "temporary-ipv6", "connect", "cannot-dial"]

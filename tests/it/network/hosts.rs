@@ -7,6 +7,7 @@ mod idle;
 mod ip_versions;
 mod many_addresses;
 mod moving;
+mod peer_port;
 mod relay;
 mod slow_link;
 mod tunnel;

@@ -18,9 +18,7 @@ impl AddressBook {
     /// Records that the node with this key was reached at `addr` over a direct (not relayed) path.
     pub(crate) fn reached_at(&self, key: PublicKey, addr: SocketAddr) {
         let mut state = self.lock();
-        let Some(node_id) = state.known.admitted(&key) else { return };
-        if state.working.insert(key, addr) != Some(addr) {
-            state.publish(node_id);
+        if state.known.admitted(&key).is_some() && state.working.insert(key, addr) != Some(addr) {
             drop(state);
             self.notify();
         }

@@ -7,15 +7,12 @@ use aspen_model::{Peer, PublicKey};
 use super::AddressBook;
 
 impl AddressBook {
-    /// Applies the setting `peers`, at a start or a reload, and passes the resulting addresses to iroh. See
+    /// Applies the setting `peers`, at a start or a reload. See
     /// [`KnownNodes::apply_list`](aspen_membership::known::KnownNodes::apply_list).
     pub fn apply_list(&self, list: PeerList, origin: Origin) -> AppliedPeers {
         let mut state = self.lock();
         let applied = state.known.apply_list(list, origin);
         state.forget_addresses_of_unknown_nodes();
-        for node_id in state.known.ids() {
-            state.publish(node_id);
-        }
         drop(state);
         for entry in &applied.ignored {
             // An ignored entry's addresses can still be useful: its key may be admitted under another ID, and

@@ -111,9 +111,6 @@ impl AddressBook {
         let known = state.host_names.get_mut(key).and_then(|names| names.get_mut(name));
         let Some(known) = known.filter(|known| **known != addresses) else { return };
         *known = addresses;
-        if let Some(node_id) = state.known.admitted(key) {
-            state.publish(node_id);
-        }
         drop(state);
         self.notify();
     }

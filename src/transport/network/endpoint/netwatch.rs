@@ -38,7 +38,9 @@ static IS_HIDDEN: OnceLock<bool> = OnceLock::new();
 ///
 /// The exception is a node that learns its public address from its relay. iroh asks the relay for that
 /// address only if it has found an interface. So such a node lets iroh see the addresses that `best` selects.
-pub fn configure_node(relay: &Relay, networks: Networks) {
+///
+/// `bind_ip` is the IP address in the setting `iroh_addr`.
+pub fn configure_node(relay: &Relay, networks: Networks, bind_ip: IpAddr) {
     interfaces::subscribe();
     let is_hidden = match relay {
         Relay::Disabled => true,
@@ -46,13 +48,15 @@ pub fn configure_node(relay: &Relay, networks: Networks) {
         Relay::Url(url) => RelayMux::is_for(url),
     };
     IS_HIDDEN.set(is_hidden).ok();
-    show_only(move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks) });
+    show_only(
+        move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks, Some(bind_ip)) },
+    );
 }
 
 /// Configures netwatch, iroh's network monitor, for a client's process. It then sees only those of the
 /// machine's addresses that `best` selects.
 pub(crate) fn configure_client() {
-    show_only(|| best(&interfaces::list(), &Networks::default()));
+    show_only(|| best(&interfaces::list(), &Networks::default(), None));
 }
 
 /// Whether iroh can see the machine's interfaces, and so offers their addresses to peers by itself.
@@ -64,14 +68,16 @@ pub(crate) fn sees_interfaces() -> bool {
 ///
 /// - Those that a node on this machine would announce to its peers if it listened on all interfaces.
 /// - The source addresses of the default routes.
+/// - `bind_ip`, the address of the node's socket. iroh binds a closed socket again only if it sees a change,
+///   so it must see this address return.
 ///
 /// Addresses that `networks` does not permit are left out. A machine that has no addresses gets loopback.
-fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
+fn best(addresses: &[Address], networks: &Networks, bind_ip: Option<IpAddr>) -> Vec<Interface> {
     let wildcards = [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()];
     let announced = announced::choose(&wildcards, addresses, networks, &Seen::default());
     let rules = networks.resolve(addresses);
-    let defaults = addresses.iter().filter(|own| own.is_default).map(|own| own.net.addr());
-    let mut ips: Vec<IpAddr> = defaults.filter(|ip| rules.permits(*ip)).collect();
+    let sources = addresses.iter().filter(|own| own.is_default || Some(own.net.addr()) == bind_ip);
+    let mut ips: Vec<IpAddr> = sources.map(|own| own.net.addr()).filter(|ip| rules.permits(*ip)).collect();
     ips.extend(announced.iter().map(std::net::SocketAddr::ip));
     ips.sort_unstable();
     ips.dedup();

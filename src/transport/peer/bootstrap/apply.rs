@@ -24,7 +24,7 @@ use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::endpoint::NodeEndpoint;
 use crate::peer::handlers::Handlers;
 use crate::ticket::join::JoinSecret;
-use crate::ticket::node::{endpoint_addr, public_key};
+use crate::ticket::node::public_key;
 use crate::wire::frame::{next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
 
@@ -64,7 +64,7 @@ pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> Box
     // A node behind NAT may be listed with neither an address nor a relay. So if `node` has no relay, try to
     // reach it through this node's relay.
     let relay_url = node.relay_url.clone().or_else(|| endpoint.own_peer().info.relay_url);
-    let addr = endpoint_addr(&endpoint.dialable(&NodeInfo { relay_url, ..node.clone() }));
+    let addr = endpoint.addr_with_known(&NodeInfo { relay_url, ..node.clone() });
     Box::pin(async move {
         let limit = endpoint.timeouts.connect;
         let connection = timeout(limit, endpoint.gate.connect(addr?, ALPN_APPLY)).await.ok()?.ok()?;

@@ -418,8 +418,6 @@ impl Dialer {
             {
                 return Err(LinkError::Renumbered);
             }
-            // Give iroh all known addresses, because it queries its own address lookup only for nodes that it
-            // does not know at all.
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             attempts += 1;
             let connections = || self.links.connections_of(key);

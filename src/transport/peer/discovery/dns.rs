@@ -1,5 +1,5 @@
 //! Resolves the host names of peers with the system's resolver: at startup, and again while a peer is not
-//! connected.
+//! connected or this node has no quorum.
 //!
 //! # Invariants
 //!
@@ -34,6 +34,9 @@ const RETRY_MIN_MS: u64 = 1_000;
 /// Longest pause between two lookups of an unreachable peer's name. It is still shorter than the time for
 /// which dynamic DNS records are cached.
 const RETRY_MAX_MS: u64 = 8_000;
+
+/// The pause between two lookups while this node has no quorum, so that writes may depend on the answer.
+const RETRY_WITHOUT_QUORUM_MS: u64 = 2_000;
 
 /// Resolves the host names of all peers, and keeps their addresses in the address book up to date. It never
 /// ends.
@@ -80,12 +83,20 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
             }
             Err(_) => {}
         }
-        sleep(Duration::from_millis(pause_ms)).await;
-        pause_ms = (pause_ms * 2).min(RETRY_MAX_MS);
-        while !has_failed && !dialer.links.connections_of(key).is_empty() {
-            pause_ms = RETRY_MIN_MS;
+        let mut waited_ms = 0;
+        loop {
             sleep(Duration::from_millis(RETRY_MIN_MS)).await;
+            waited_ms += RETRY_MIN_MS;
+            if !dialer.endpoint.gate.backoff.has_quorum() && waited_ms >= RETRY_WITHOUT_QUORUM_MS {
+                break;
+            }
+            if !has_failed && !dialer.links.connections_of(key).is_empty() {
+                pause_ms = RETRY_MIN_MS;
+            } else if waited_ms >= pause_ms {
+                break;
+            }
         }
+        pause_ms = (pause_ms * 2).min(RETRY_MAX_MS);
     }
 }
 

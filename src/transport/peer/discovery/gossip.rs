@@ -34,7 +34,7 @@ use iroh::endpoint::{Connection, VarInt};
 
 use crate::peer::connection::call::{Callee, call};
 use crate::peer::connection::dialer::Dialer;
-use crate::ticket::node::{endpoint_addr, public_key};
+use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_RAFT, AskMembers, GossipTo, ReportMembers};
 
 /// Asks other nodes for the cluster's membership, and answers their queries.
@@ -128,7 +128,7 @@ impl Gossip {
     pub(crate) async fn gossip_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
         let sent = tokio::time::timeout(limit, async {
-            let addr = endpoint_addr(&self.dialer.endpoint.dialable(&newcomer.info))?;
+            let addr = self.dialer.endpoint.addr_with_known(&newcomer.info)?;
             let connection = self.dialer.endpoint.gate.connect(addr, ALPN_RAFT).await.ok()?;
             self.dialer.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
             let sent = report_members(&connection, limit, members).await;

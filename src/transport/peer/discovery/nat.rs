@@ -10,7 +10,8 @@
 //! - An address is reported only if datagrams keep arriving from it, because iroh keeps a path for a while
 //!   after the peer has left it.
 //! - A node behind NAT keeps dialing unreachable members, so that its router lets their packets in. Otherwise
-//!   a member that comes back while no relay is up could not reach the node.
+//!   a member that comes back while no relay is up could not reach the node. With a quorum, those dials
+//!   pause for up to 75 s at a time (`dial_gate/backoff.rs`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -17,6 +17,7 @@ use crate::network::cause;
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::errors::LinkError;
 use crate::peer::connection::links::ConnectionClass;
+use crate::ticket::node::endpoint_id;
 
 /// Implements `Peers`: answers questions about the other nodes from this node's connections and address book.
 pub struct KnownPeers {
@@ -36,6 +37,10 @@ impl KnownPeers {
         // Clear any recorded refusal by `peer`. Otherwise the dialer might return that old error without
         // dialing.
         self.dialer.links.note_admitted_by(peer.node_id);
+        // A node that was declared long before its start must not have to wait for the next round of dials.
+        if let Some(id) = endpoint_id(&peer.info.public_key) {
+            self.dialer.endpoint.gate.backoff.reset(id);
+        }
         let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
             Ok(connection) => {
                 Gossip::new(self.dialer.clone()).send_members(connection).await;

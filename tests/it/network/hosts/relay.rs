@@ -8,6 +8,7 @@ use aspen_model::{MembershipChange, NodeId, PathType, Role};
 use iroh::endpoint::presets;
 use iroh::{Endpoint, RelayMode, RelayUrl, SecretKey, Watcher};
 
+use super::many_addresses::sh;
 use super::{all_meet, key, value};
 use crate::support::cluster::{Cluster, client_of};
 use crate::support::hosts::{Host, Hosts};
@@ -82,6 +83,44 @@ async fn with_direct_paths_cut_the_cluster_works_through_its_own_relay_and_retur
     println!("{} writes were acknowledged", ledger.count);
     for node in &cluster.nodes[1..] {
         check(&ledger, &node.client(), &format!("read through node {}", node.id)).await;
+    }
+}
+
+/// Whether `node` has no connection to any other member.
+async fn is_alone(node: &Node) -> bool {
+    let report = node.client().node_report(NodeId(node.id)).await;
+    report.is_ok_and(|report| report.peers.iter().all(|peer| peer.path_type.is_none()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_homes_with_the_same_private_ranges_meet_at_the_relay_after_many_leases() {
+    let Some(mut hosts) = Hosts::make(3, "two_homes_with_the_same_private_ranges") else { return };
+    hosts.cut_between(1, 2);
+    let dir = hosts.dir();
+    let nodes = around_one_relay(&hosts, dir.path(), &[]);
+    let cluster = Cluster::form(dir, nodes).await;
+    let homes = &cluster.nodes[1..];
+    // Each home has this network to itself.
+    hosts.add_network();
+    for lease in 0..4 {
+        for home in [1, 2] {
+            hosts[home].cut_from(1);
+            let last = 10 * home + lease;
+            let add = format!("for n in 1 2 3 4; do ip address add 192.168.$n.{last}/24 dev eth1; done");
+            sh(&hosts[home], &format!("ip -4 address flush dev eth1; {add}"));
+        }
+        eventually("the membership has the new addresses", async || {
+            let members = cluster.nodes[0].status().await.members;
+            [1, 2].into_iter().all(|home| {
+                let expected = format!("192.168.4.{}", 10 * home + lease);
+                members[home].addresses.iter().any(|addr| addr.ip().to_string() == expected)
+            })
+        })
+        .await;
+        hosts[2].cut_from(0);
+        eventually("a home has lost its connections", async || is_alone(&homes[1]).await).await;
+        hosts[2].heal_in(0);
+        eventually("the homes meet again", async || all_meet(PathType::Relay, homes).await).await;
     }
 }
 

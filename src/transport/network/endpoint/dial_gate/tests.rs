@@ -1,9 +1,11 @@
 use std::net::{Ipv4Addr, UdpSocket};
 
+use futures::FutureExt;
 use iroh::endpoint::{PortmapperConfig, presets};
 use iroh::{RelayMode, SecretKey};
 use tokio::time::timeout;
 
+use super::backoff::PERIOD;
 use super::*;
 use crate::wire::messages::ALPN_RAFT;
 
@@ -33,37 +35,27 @@ fn addr_of(gate: &DialGate) -> EndpointAddr {
     EndpointAddr::new(gate.iroh.id()).with_ip_addr(gate.iroh.bound_sockets()[0])
 }
 
-/// Makes iroh learn many addresses of `peer`, and makes the gate count the peer as long lost. Returns the
-/// sockets at those addresses, and a connection to another endpoint, without which the gate would count
-/// itself as cut off.
-async fn age(gate: &DialGate, peer: EndpointId) -> (Vec<UdpSocket>, Connection) {
-    let sockets: Vec<_> = (0..2 * FREE_MAX_COUNT).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
+/// Makes iroh learn many addresses of `peer`, and returns the sockets at those addresses.
+async fn age(gate: &DialGate, peer: EndpointId) -> Vec<UdpSocket> {
+    let sockets: Vec<_> = (0..20).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     let addrs = sockets.iter().map(|socket| TransportAddr::Ip(socket.local_addr().unwrap()));
     let addr = EndpointAddr::from_parts(peer, addrs);
     drop(Box::pin(gate.iroh.connect_with_opts(addr, ALPN_RAFT, ConnectOptions::new())).await.unwrap());
-    gate.schedule_of(peer).lock().await.lost_at = Some(Instant::now() - UNPROBED_PERIOD);
-    (sockets, gate.connect(addr_of(&start().await), ALPN_RAFT).await.unwrap())
+    sockets
+}
+
+/// Makes the dials to `addr` pause, as if they had been unanswered for a whole period.
+fn pause(gate: &DialGate, addr: &EndpointAddr) {
+    gate.backoff.set_has_quorum(true);
+    gate.backoff.reset(addr.id);
+    for seconds in (0..=PERIOD.as_secs()).rev() {
+        gate.backoff.note_dial(addr, Instant::now() - Duration::from_secs(seconds));
+    }
 }
 
 fn take_packets(socket: &UdpSocket) -> usize {
     socket.set_nonblocking(true).unwrap();
     std::iter::from_fn(|| socket.recv(&mut [0]).ok()).count()
-}
-
-#[test]
-fn more_old_addresses_demand_more_proof_that_the_peer_lives() {
-    for (count, local_count, lost_s, expected) in [
-        (32, 1, 600, None),
-        (3, 3, 0, Some(Step::Dial)),
-        (3, 3, 10, Some(Step::Probe)),
-        (1_000, 0, 9, Some(Step::Dial)),
-        (1_000, 0, 10, Some(Step::Probe)),
-        (15, 15, 0, Some(Step::Probe)),
-        (1_000, 1_000, 0, Some(Step::Wait)),
-    ] {
-        let old = OldAddresses { count, local_count };
-        assert_eq!((!old.are_few()).then(|| old.step(Duration::from_secs(lost_s))), expected, "{old:?}");
-    }
 }
 
 #[tokio::test]
@@ -72,38 +64,61 @@ async fn a_living_peer_with_many_old_addresses_is_dialed_with_and_without_a_conn
     let peer = addr_of(&start().await);
     let _aged = age(&gate, peer.id).await;
     let first = timeout(TIMEOUT, gate.connect(peer.clone(), ALPN_RAFT)).await.unwrap().unwrap();
-    assert!(!gate.old_addresses(&peer).await.are_few());
+    let (known, dialed) = (gate.known_addresses(peer.id).await, peer.ip_addrs().copied().collect());
+    assert!(!OldAddresses::count(&known, &dialed, is_neighbour).are_few());
     let second = timeout(TIMEOUT, gate.connect(peer, ALPN_RAFT)).await.unwrap().unwrap();
     assert_ne!(first.stable_id(), second.stable_id());
 }
 
 #[tokio::test]
 async fn another_key_at_the_peers_address_is_no_answer() {
-    let mut addr = addr_of(&start().await);
-    timeout(TIMEOUT, async { while !answers_probe(&addr).await {} }).await.unwrap();
-    addr.id = SecretKey::from_bytes(&[7; 32]).public();
-    assert!(!answers_probe(&addr).await);
+    let addr = addr_of(&start().await);
+    let addresses = addr.ip_addrs().copied().collect();
+    timeout(TIMEOUT, async { while probe(addr.id, &addresses).await.is_none() {} }).await.unwrap();
+    assert_eq!(probe(SecretKey::from_bytes(&[7; 32]).public(), &addresses).await, None);
+}
+
+#[tokio::test]
+async fn a_withheld_address_is_dialed_once_the_peer_answers_there() {
+    let (gate, peer) = (start().await, addr_of(&start().await));
+    let withheld = peer.ip_addrs().copied().collect();
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let addr = peer.with_ip_addr(silent.local_addr().unwrap());
+    let dial = Dial { addr, alpn: ALPN_RAFT, options: ConnectOptions::new() };
+    timeout(TIMEOUT, gate.dial_and_probe(&dial, withheld)).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_peer_that_connects_ends_the_pause_of_the_dials_to_it() {
+    let (gate, peer) = (start().await, start().await);
+    pause(&gate, &addr_of(&peer));
+    let mut waiting = gate.connect_with(addr_of(&peer), ALPN_RAFT, ConnectOptions::new());
+    assert!((&mut waiting).now_or_never().is_none());
+    let _incoming = timeout(TIMEOUT, peer.connect(addr_of(&gate), ALPN_RAFT)).await.unwrap().unwrap();
+    timeout(TIMEOUT, waiting).await.unwrap().unwrap();
+    assert!(!gate.backoff.is_paused(peer.iroh.id()));
 }
 
 #[tokio::test]
 async fn iroh_forgets_old_addresses_while_dials_wait() {
     let gate = start().await;
     let peer = SecretKey::from_bytes(&[7; 32]).public();
-    let (sockets, _other) = age(&gate, peer).await;
+    let sockets = age(&gate, peer).await;
     let addr = EndpointAddr::new(peer).with_ip_addr(sockets[0].local_addr().unwrap());
     let dial_in_vain = async || {
+        pause(&gate, &addr);
         let dials = (0..4).map(|_| gate.connect(addr.clone(), ALPN_RAFT));
         timeout(Duration::from_secs(3), futures::future::join_all(dials)).await.unwrap_err();
     };
     dial_in_vain().await;
     assert_ne!(take_packets(&sockets[1]), 0, "iroh sends the dial of `age` to all addresses");
     let forgotten = async {
-        while gate.old_addresses(&addr).await.count > 0 {
+        while !gate.known_addresses(peer).await.is_empty() {
             sleep(CHECK_INTERVAL).await;
             dial_in_vain().await;
             sleep(CHECK_INTERVAL).await;
         }
     };
-    timeout(RETENTION + TIMEOUT, forgotten).await.expect("iroh forgets the peer");
+    timeout(PERIOD + TIMEOUT, forgotten).await.expect("iroh forgets the peer");
     assert_eq!(take_packets(&sockets[1]), 0);
 }
