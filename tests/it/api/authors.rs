@@ -45,7 +45,10 @@ fn describe(author: &Value) -> String {
 
 /// The author of each change under a prefix, as the holder of `token` sees it.
 fn authors(node: &Node, token: &str, prefix: &str) -> Vec<String> {
-    let page = post(node.http(), token, "/history", &json!({"prefix": prefix})).ok();
+    // With `via`, the node does not take the test's own user for an operator, who may read the audit log.
+    let via = if token.is_empty() { "" } else { "via: test\r\n" };
+    let (head, body) = (format!("{via}{}", headers(token)), json!({"prefix": prefix}).to_string());
+    let page = request(node.http(), "POST", "/history", &head, body.as_bytes()).ok();
     page["changes"].as_array().unwrap().iter().map(|change| describe(&change["author"])).collect()
 }
 
@@ -122,7 +125,6 @@ fn only_readers_of_the_audit_log_learn_the_names_of_others() {
     assert_eq!(authors(&node, &ann, "a"), ["user ann", "hidden", "hidden", "hidden"]);
     assert_eq!(authors(&node, &namesake, "a"), ["hidden", "client ann", "hidden", "hidden"]);
 
-    // With `via`, the node does not take the test's own user for an operator.
     let get = |token: &str, path: &str| {
         request(node.http(), "GET", path, &format!("via: test\r\n{}", headers(token)), b"")
     };
