@@ -22,11 +22,13 @@ BULK = b"bulk/"
 LEASED = b"leased/"
 NEW = "aspen-node"
 # The newest cluster version of this build. An upgrade from a release that has it opens no downgrade window.
-NEWEST_VERSION = 5
+NEWEST_VERSION = 6
 # Release 0.1.3 has this cluster version, and is the first in which a wiped member returns by itself.
 HEALING_VERSION = 4
 # Builds that support this cluster version count their load for `aspen top`.
 TOP_VERSION = 5
+# From this cluster version on, revisions have authors, and a client's token can be replaced.
+AUTHORS_VERSION = 6
 WRITES_EACH = 20
 # A snapshot purges all but the last 5,000 log entries.
 PURGED_AFTER_COUNT = 5_200
@@ -222,6 +224,47 @@ def finalize(store: Aspen, load: Load, old_version: int) -> None:
         assert audit.count("the upgrade was finalized") == 1, audit
 
 
+def write_through_each(store: Aspen, key: str) -> None:
+    for member in store.members:
+        put = {"put": {"key": f"{key}/{member}", "value": ""}}
+        wait_for(f"a put through member {member}", lambda member=member, put=put: store.request(member, "/write", put))
+
+
+def authors(store: Aspen, member: int, key: str) -> set[str | None]:
+    """The kinds of the authors under a prefix, with None for an unknown author."""
+    kinds: set[str | None] = set()
+    query: dict[str, Any] = {"prefix": f"{key}/"}
+    while True:
+        page = wait_for(f"the history at member {member}", lambda: store.request(member, "/history", query))
+        kinds |= {change.get("author", {}).get("kind") for change in page["changes"]}
+        if "next" not in page:
+            return kinds
+        query["resume"] = page["next"]
+
+
+def rotate_token(store: Aspen) -> Any:
+    return store.request(1, "/clients/rotated/token", {"token": f"aspentoken{secrets.token_hex(32)}"})
+
+
+def finalize_and_use_authors(store: Aspen, load: Load, old_version: int) -> None:
+    if old_version >= AUTHORS_VERSION:
+        finalize(store, load, old_version)
+        return
+    with phase("before the version rises, writes have no authors, and a token cannot be replaced"):
+        write_through_each(store, "before")
+        assert store.request(1, "/clients", {"name": "rotated", "token": True})
+        assert not rotate_token(store)
+    finalize(store, load, old_version)
+    with phase("new writes have authors, also on a member that heals by a snapshot, and a token is replaced"):
+        write_through_each(store, "after")
+        wait_for("a rotation", lambda: rotate_token(store))
+        purge_first_entries(store)
+        make_leader(store, 1)
+        wipe(store, load, 2)
+        for member in store.members:
+            assert (authors(store, member, "before"), authors(store, member, "after")) == ({None}, {"anonymous"})
+
+
 def check_writes(load: Load) -> None:
     with phase("no write is lost, and the watchers and members agree"):
         load.await_writes(WRITES_EACH)
@@ -328,7 +371,7 @@ def play_with_names(old_program: str, old_version: int) -> None:
             if member != store.members[-1]:
                 heal_mixed_cluster(store, load, old_version)
         downgrade_and_upgrade(store, load, old_program, old_version)
-        finalize(store, load, old_version)
+        finalize_and_use_authors(store, load, old_version)
         check_writes(load)
 
 

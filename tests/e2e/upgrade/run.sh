@@ -2,8 +2,9 @@
 # Takes three members under load from a real build of an earlier release to this one, back, and forward again, first with
 # declared keys and then with host names. While both releases run, a member of each is wiped, and must heal. It checks
 # that no acknowledged write is lost, that watches see each write once, that the members agree, and that the cluster's
-# version rises only when the upgrade is finalized. From a build that already has the newest cluster version, the
-# downgrade window and the rise are not tested. From a release before 0.1.3, no member is wiped.
+# version rises only when the upgrade is finalized. Authors and the rotation of tokens must begin with that rise. From a
+# build that already has the newest cluster version, the downgrade window and the rise are not tested. From a release
+# before 0.1.3, no member is wiped.
 #
 #   tests/e2e/upgrade/run.sh              from 0.1.7, which it builds from git's history in the target directory
 #   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as d3cc058 (release 0.1.3)
