@@ -8,10 +8,12 @@
 //!   and not for parsers.
 
 mod passwords;
+mod paths;
 
 pub use self::passwords::{
     address_without_password, without_passwords, without_passwords_of, without_passwords_of_arguments,
 };
+pub use self::paths::{may_be_secret, secret_path};
 
 /// Maximum number of characters that an error message quotes from a server's response. It is enough for any
 /// error of etcd or Aspen.

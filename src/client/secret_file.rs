@@ -24,7 +24,10 @@ pub const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     /// An I/O error occurred while the file was opened or read.
-    #[error("cannot read the secret file {}: {source}. Check the path and its owner", path.display())]
+    #[error(
+        "cannot read the secret file {}: {source}. Check the path and its owner",
+        crate::printable::secret_path(path)
+    )]
     Read {
         path: PathBuf,
         /// The I/O error.

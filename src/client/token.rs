@@ -28,7 +28,7 @@ pub struct HttpToken(String);
 #[derive(Debug, thiserror::Error)]
 pub enum HttpTokenError {
     /// The file could not be read.
-    #[error("cannot read the token file {path}: {source}")]
+    #[error("cannot read the token file {}: {source}", crate::printable::secret_path(path))]
     Unreadable {
         /// The file.
         path: PathBuf,

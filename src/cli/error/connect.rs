@@ -14,7 +14,7 @@ use super::Exit;
 pub(crate) enum ConnectError {
     #[error(transparent)]
     Ticket(#[from] ParseClientTicketError),
-    #[error("cannot read {}: {source}", path.display())]
+    #[error("cannot read {}: {source}", aspen_client::printable::secret_path(path))]
     TicketFile { path: PathBuf, source: io::Error },
     #[error("this ticket works only with a key that the cluster already admits, but no key was given")]
     NoKey,

@@ -2,6 +2,7 @@
 //! each value that says where it was set.
 
 use std::fmt::Write;
+use std::path::Path;
 
 use aspen_client::printable;
 use aspen_transport::ticket::join::JoinTicket;
@@ -113,9 +114,14 @@ pub(super) fn short(value: &Value) -> String {
 }
 
 /// Formats a refused value for an error message. The content of tables, such as `users`, is left out, because
-/// the operator may have written a password into one.
+/// the operator may have written a password into one. So is a secret in place of the path of its file.
 pub(super) fn refused(key: &Key, value: &Value) -> String {
-    if key.kind == Kind::Tables { "{ … }".to_owned() } else { short(value) }
+    let names_secret_file = key.name.ends_with("_file") || key.name == "tls_key";
+    match value.as_str() {
+        _ if key.kind == Kind::Tables => "{ … }".to_owned(),
+        Some(path) if names_secret_file && printable::may_be_secret(Path::new(path)) => "***".to_owned(),
+        _ => short(value),
+    }
 }
 
 #[cfg(test)]

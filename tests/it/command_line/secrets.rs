@@ -94,3 +94,26 @@ fn printed_settings_have_no_password_of_a_relay() {
         printed(NODE, "--print-config --iroh-relay URL", "https://ann:two words@relay.example", dir.path());
     assert!(text.contains(r#"iroh_relay = "https://ann:***@relay.example""#), "{text}");
 }
+
+#[test]
+fn a_secret_in_place_of_a_path_is_not_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    for secret in
+        ["aspentokenqz0123456789abcdef0123456789abcdef", "qzQ3x/Zr8m1T+uVb0aYc7dEf2gHi4jKl5mNo6pQr9sT="]
+    {
+        for (program, typed) in [
+            (ASPEN, "--addr 127.0.0.1:1 --token-file URL status"),
+            (ASPEN, "--addr 127.0.0.1:1 --user ann --password-file URL status"),
+            (ASPEN, "--addr 127.0.0.1:1 --cert URL status"),
+            (ASPEN, "--addr 127.0.0.1:1 --token-file URL --endpoints 127.0.0.1:1 status"),
+            (ASPEN, "context add home --addr 127.0.0.1:1 --token-file URL"),
+            (ASPEN, "ca --cluster-secret-file URL"),
+            (ASPEN, "connect --ticket-file URL"),
+            (NODE, "--check-config --data-dir data --http-token-file URL"),
+            (NODE, "--check-config --data-dir data --cluster-secret-file URL"),
+        ] {
+            let text = printed(program, typed, secret, dir.path());
+            assert!(!text.is_empty() && !text.contains("qz"), "{typed}: {text}");
+        }
+    }
+}
