@@ -5,6 +5,7 @@
 //!
 //! No error contains a password or a token.
 
+pub mod context;
 #[cfg(test)]
 mod tests;
 
@@ -15,17 +16,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use self::context::{Connection, ContextError, Contexts};
 use crate::secret_file::{self, SecretFileError};
 use crate::tls::TlsFiles;
 use crate::token::HttpToken;
 use crate::{BuildError, KnownClusters, KvClient, KvClientBuilder, Login, home, printable};
 
+pub const CONTEXT: &str = "ASPEN_CONTEXT";
 pub const ADDR: &str = "ASPEN_ADDR";
 pub const CLUSTER_ID: &str = "ASPEN_CLUSTER_ID";
 pub const TOKEN_FILE: &str = "ASPEN_TOKEN_FILE";
 pub const CA_CERT: &str = "ASPEN_CA_CERT";
 pub const CERT: &str = "ASPEN_CERT";
 pub const CERT_KEY: &str = "ASPEN_CERT_KEY";
+const CONFIG: &str = "ASPEN_CONFIG";
 const USER: &str = "ASPEN_USER";
 const PASSWORD_FILE: &str = "ASPEN_PASSWORD_FILE";
 const PASSWORD: &str = "ASPEN_PASSWORD";
@@ -57,6 +61,9 @@ pub enum EnvError {
         "ASPEN_ADDR is not set, and a program does not read the settings of this machine's node; set the variables that `aspen client add NAME --token --out DIR` prints"
     )]
     NoAddress,
+    /// The context in `ASPEN_CONTEXT` cannot be loaded.
+    #[error(transparent)]
+    Context(#[from] ContextError),
     /// The client cannot be built from these settings.
     #[error(transparent)]
     Build(#[from] BuildError),
@@ -84,9 +91,11 @@ impl KvClientBuilder {
     /// | `ASPEN_CA_CERT` | the PEM file with the CAs for `https://` addresses; by default the system's CAs |
     /// | `ASPEN_CERT`, `ASPEN_CERT_KEY` | the PEM files with a client certificate and its key; by default one file has both |
     /// | `ASPEN_CLUSTER_ID` | the only cluster to accept; by default the one that this user last saw at the addresses ([`KnownClusters::of_user`]) |
+    /// | `ASPEN_CONTEXT` | a [context](Self::from_context) that supplies what the other variables leave out |
     ///
     /// Unlike `aspen`, a program never prompts for a password, and never reads the settings or secrets of a
-    /// node on its machine. So if that node has a settings file, `ASPEN_ADDR` must be set.
+    /// node on its machine. So if that node has a settings file, `ASPEN_ADDR` or a context must be set. It
+    /// also ignores the current context, so that `aspen context use` sends no program to another cluster.
     ///
     /// ```no_run
     /// # fn main() -> Result<(), aspen_client::EnvError> {
@@ -101,6 +110,25 @@ impl KvClientBuilder {
     /// [`EnvError`].
     pub fn from_env() -> Result<Self, EnvError> {
         let builder = Environment::of_process().builder()?;
+        Ok(Self { known_clusters: KnownClusters::of_user(), ..builder })
+    }
+
+    /// Returns a builder with the settings that `aspen context add NAME` has saved for this user. Like
+    /// `aspen --context NAME`, it ignores the variables of [`Self::from_env`], except for a password that the
+    /// context lacks.
+    ///
+    /// ```no_run
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = aspen_client::KvClientBuilder::from_context("home")?.build()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ContextError`].
+    pub fn from_context(name: &str) -> Result<Self, ContextError> {
+        let environment = Environment::of_process();
+        let builder = environment.builder_in_context(name, environment.contexts()?.take(name)?)?;
         Ok(Self { known_clusters: KnownClusters::of_user(), ..builder })
     }
 }
@@ -152,34 +180,110 @@ impl Environment {
 
     /// The path of the settings of this machine's node. The file need not exist.
     pub fn settings_file(&self) -> PathBuf {
-        let named = self.get("ASPEN_CONFIG").filter(|path| !path.is_empty());
+        let named = self.get(CONFIG).filter(|path| !path.is_empty());
         home::expand(named.map_or_else(|| SETTINGS_FILE.into(), PathBuf::from))
     }
 
+    /// Whether `ASPEN_CONFIG` names a node. Like an address, that wins over the current context.
+    pub fn names_settings_file(&self) -> bool {
+        self.get(CONFIG).is_some_and(|path| !path.is_empty())
+    }
+
+    /// The path of the user's contexts, or `None` if there is no home directory. The file need not exist.
+    pub fn contexts_file(&self) -> Option<PathBuf> {
+        let absolute = |variable| Some(PathBuf::from(self.get(variable)?)).filter(|path| path.is_absolute());
+        let directory = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")))?;
+        Some(directory.join("aspen/contexts.json"))
+    }
+
+    /// Reads the user's contexts.
+    ///
+    /// # Errors
+    /// [`ContextError::File`].
+    pub fn contexts(&self) -> Result<Contexts, ContextError> {
+        self.contexts_file().map_or_else(|| Ok(Contexts::default()), |path| Contexts::read(&path))
+    }
+
+    /// Reads a context over which the variables win. It has no password file if they supply a password.
+    ///
+    /// # Errors
+    /// [`ContextError`].
+    pub fn context_below_variables(&self, name: &str) -> Result<Connection, ContextError> {
+        let mut context = self.contexts()?.take(name)?;
+        context.password_file.take_if(|_| self.text(PASSWORD_FILE).or(self.text(PASSWORD)).is_some());
+        Ok(context)
+    }
+
+    /// The variables that are set, and replace the current context or a part of it.
+    pub fn overriding_variables(&self) -> Vec<&'static str> {
+        let all = [CONTEXT, CONFIG, ADDR, CLUSTER_ID, TOKEN_FILE, USER, CA_CERT, CERT, CERT_KEY];
+        all.into_iter().filter(|variable| self.text(variable).is_some()).collect()
+    }
+
     fn builder(&self) -> Result<KvClientBuilder, EnvError> {
-        let addresses = match self.get(ADDR) {
-            Some(list) => {
-                let list = list.to_string_lossy();
-                list.split(',').map(|address| parse(ADDR, address, &list)).collect::<Result<_, _>>()?
+        let mut given = self.connection()?;
+        match self.get(CONTEXT).map(|name| name.to_string_lossy()) {
+            Some(name) if name.is_empty() => {
+                Err(invalid(CONTEXT, "it is empty; name a context, or unset it"))
             }
-            None if matches!(self.settings_file().try_exists(), Ok(false)) => vec![DEFAULT_ADDR.into()],
-            None => return Err(EnvError::NoAddress),
-        };
+            Some(name) if name != context::NONE => {
+                let merged = given.over(&name, self.context_below_variables(&name)?)?;
+                Ok(self.builder_in_context(&name, merged)?)
+            }
+            _ if !given.addr.is_empty() => self.builder_of(given),
+            _ if matches!(self.settings_file().try_exists(), Ok(false)) => {
+                given.addr.push(DEFAULT_ADDR.into());
+                self.builder_of(given)
+            }
+            _ => Err(EnvError::NoAddress),
+        }
+    }
+
+    fn connection(&self) -> Result<Connection, EnvError> {
+        let list = self.get(ADDR).map(|list| list.to_string_lossy());
+        let addresses =
+            list.iter().flat_map(|list| list.split(',').map(move |address| parse(ADDR, address, list)));
         let cluster_id = self.get(CLUSTER_ID).map(|id| id.to_string_lossy());
         let token_file = self.path(TOKEN_FILE)?;
+        Ok(Connection {
+            addr: addresses.collect::<Result<_, _>>()?,
+            cluster_id: cluster_id.map(|id| parse(CLUSTER_ID, &id, &id)).transpose()?,
+            user: self.user(token_file.as_deref()),
+            token_file,
+            password_file: None,
+            ca_cert: self.path(CA_CERT)?,
+            cert: self.path(CERT)?,
+            cert_key: self.path(CERT_KEY)?,
+        })
+    }
+
+    /// Like [`Self::builder_of`], with errors that name the context instead of a variable.
+    fn builder_in_context(&self, name: &str, settings: Connection) -> Result<KvClientBuilder, ContextError> {
+        self.builder_of(settings).map_err(|error| {
+            let reason = match error {
+                EnvError::Invalid { reason, .. } => reason,
+                _ => format!("its user needs a password; set {PASSWORD_FILE} or {PASSWORD}"),
+            };
+            ContextError::Unusable { name: name.to_owned(), reason }
+        })
+    }
+
+    fn builder_of(&self, settings: Connection) -> Result<KvClientBuilder, EnvError> {
+        let Connection { addr, cluster_id, token_file, user, password_file, ca_cert, cert, cert_key } =
+            settings;
         let token = token_file.as_deref().map(HttpToken::read).transpose();
         Ok(KvClientBuilder {
-            addresses,
-            cluster_id: cluster_id.map(|id| parse(CLUSTER_ID, &id, &id)).transpose()?,
+            addresses: addr,
+            cluster_id,
             token: token.map_err(|error| invalid(TOKEN_FILE, error))?,
-            login: self.user(token_file.as_deref()).map(|user| self.login(user)).transpose()?,
-            tls: tls_files(self.path(CA_CERT)?, self.path(CERT)?, self.path(CERT_KEY)?),
+            login: user.map(|user| self.login(user, password_file)).transpose()?,
+            tls: tls_files(ca_cert, cert, cert_key),
             ..KvClientBuilder::default()
         })
     }
 
-    fn login(&self, user: String) -> Result<Login, EnvError> {
-        let password = self.password(self.password_file().as_deref());
+    fn login(&self, user: String, password_file: Option<PathBuf>) -> Result<Login, EnvError> {
+        let password = self.password(password_file.or_else(|| self.password_file()).as_deref());
         Ok(Login::new(
             user,
             password.map_err(|error| invalid(PASSWORD_FILE, error))?.ok_or(EnvError::NoPassword)?,

@@ -71,7 +71,7 @@
 //!
 //! | to do this | call |
 //! |---|---|
-//! | connect | [`KvClient::from_env`], or [`KvClient::builder`] |
+//! | connect | [`KvClient::from_env`], [`KvClientBuilder::from_context`], or [`KvClient::builder`] |
 //! | read and write | [`KvClient::get`], [`KvClient::put`], [`KvClient::range`], [`KvClient::txn`] |
 //! | change a value that others change too | [`KvClient::update`] |
 //! | let a key expire | [`KvClient::put_with_ttl`] |
@@ -155,7 +155,7 @@ pub use self::known_clusters::{KnownClusters, state_home};
 pub use address::{Address, ParseAddressError};
 pub use any_connector::{AnyConnector, AnyStream};
 pub use backup::{BackupBody, BackupFormat};
-pub use environment::EnvError;
+pub use environment::{EnvError, context::ContextError};
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::{Held, Lease, Lock, Registration};
 pub use login::Login;

@@ -68,3 +68,46 @@ fn unusable_variable_is_named_and_no_secret_is_shown() {
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
 }
+
+#[test]
+fn variables_win_over_a_named_context_whose_credentials_stay_with_its_addresses() {
+    let dir = TempDir::new().unwrap();
+    let (token, password) = (file(&dir, "token", TOKEN, 0o600), file(&dir, "password", "filed", 0o600));
+    let contexts = serde_json::json!({"current": "home", "contexts": {
+        "home": {"addr": ["a", "b"], "token_file": token, "ca_cert": "/ca", "cert": "/c", "cert_key": "/k"},
+        "work": {"addr": ["c"], "user": "ann", "password_file": password},
+        "gone": {"addr": ["d"], "token_file": "/nonexistent/token"},
+    }});
+    fs::create_dir(dir.path().join("aspen")).unwrap();
+    file(&dir, "aspen/contexts.json", &contexts.to_string(), 0o600);
+    let home = ("XDG_CONFIG_HOME", dir.path().to_str().unwrap());
+    let with = |name, more: &[(&str, &str)]| builder(&[&[home, (CONTEXT, name)], more].concat());
+
+    for without in [builder(&[home]).unwrap(), with("none", &[]).unwrap()] {
+        assert_eq!((without.addresses, without.token), (vec![DEFAULT_ADDR.into()], None));
+    }
+    let whole = with("home", &[]).unwrap();
+    assert_eq!((whole.addresses.len(), whole.tls.authorities), (2, Some("/ca".into())));
+    let narrowed = with("home", &[(ADDR, "b"), (CERT, "/own")]).unwrap();
+    assert_eq!((narrowed.addresses.len(), narrowed.tls.identity), (1, Some(("/own".into(), "/own".into()))));
+    assert!(narrowed.token.unwrap().matches(TOKEN.as_bytes()));
+    assert!(with("home", &[(USER, "bob"), (PASSWORD, "typed")]).unwrap().token.is_none());
+    assert!(with("work", &[(TOKEN_FILE, &token)]).unwrap().login.is_none());
+    for (more, password) in [((USER, "ann"), "filed"), ((PASSWORD, "typed"), "typed")] {
+        let login = with("work", &[more]).unwrap().login.unwrap();
+        assert_eq!(login.request(), Login::new("ann", password).request());
+    }
+    for (name, more, expected) in [
+        ("home", (ADDR, "a,c"), "http://c:4600 is not an address of the context home"),
+        ("home", (ADDR, "https://a"), "not an address"),
+        ("work", (USER, "bob"), "needs a password"),
+        ("gone", home, "the context gone: cannot read the token file"),
+        ("other", home, "there is no context other"),
+        ("", home, "ASPEN_CONTEXT: it is empty"),
+    ] {
+        let error = with(name, &[more]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    file(&dir, "aspen/contexts.json", r#"{"contexts": {"home": {"addr": []}}}"#, 0o600);
+    assert!(with("home", &[]).unwrap_err().to_string().contains("needs an address"));
+}

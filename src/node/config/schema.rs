@@ -7,6 +7,7 @@ use super::keys::KEYS;
 /// configuration file, and the others belong to the command-line client.
 pub(super) const OTHER_VARIABLES: &[&str] = &[
     "ASPEN_CONFIG",
+    "ASPEN_CONTEXT",
     "ASPEN_ADDR",
     "ASPEN_CLUSTER_ID",
     "ASPEN_TOKEN_FILE",

@@ -1,0 +1,173 @@
+//! Contexts: named connections to clusters, which `aspen context add` saves. This module reads their file,
+//! and combines a context with the settings that the user gives beside it.
+//!
+//! ```text
+//! ~/.config/aspen/contexts.json
+//! {
+//!   "current": "home",
+//!   "contexts": {
+//!     "home": {"addr": ["https://berlin:4600"], "token_file": "/home/ann/admin/token"}
+//!   }
+//! }
+//! ```
+//!
+//! # Invariants
+//!
+//! - The file holds paths, and no secret.
+//! - No setting of a context is combined with an address that the context does not list.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use aspen_model::ClusterId;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::{Address, text};
+
+/// The reserved name that selects no context.
+pub const NONE: &str = "none";
+
+/// Maximum size of the file of contexts. It is enough for thousands of them.
+const FILE_MAX_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Why a context cannot be loaded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ContextError {
+    /// The file of contexts cannot be read, or is malformed.
+    #[error("cannot read the contexts in {}: {reason}", path.display())]
+    #[non_exhaustive]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// This user has no context with this name.
+    #[error("there is no context {name}")]
+    #[non_exhaustive]
+    Unknown {
+        /// The name.
+        name: String,
+    },
+    /// A context was named together with an address that is not among its own.
+    #[error("{address} is not an address of the context {name}, so it gets none of its credentials")]
+    #[non_exhaustive]
+    ForeignAddress {
+        /// The context's name.
+        name: String,
+        /// The address.
+        address: Address,
+    },
+    /// A file that the context names cannot be used, or its user has no password.
+    #[error("cannot use the context {name}: {reason}")]
+    #[non_exhaustive]
+    Unusable {
+        /// The context's name.
+        name: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
+
+impl ContextError {
+    #[doc(hidden)]
+    pub fn unknown(name: &str) -> Self {
+        Self::Unknown { name: name.to_owned() }
+    }
+}
+
+/// The settings with which a client connects. Each field is named after its flag of `aspen`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Connection {
+    #[serde(serialize_with = "write_addresses", deserialize_with = "read_addresses")]
+    pub addr: Vec<Address>,
+    pub cluster_id: Option<ClusterId>,
+    pub token_file: Option<PathBuf>,
+    pub user: Option<String>,
+    pub password_file: Option<PathBuf>,
+    pub ca_cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub cert_key: Option<PathBuf>,
+}
+
+impl Connection {
+    /// Fills the gaps in these settings from the context `name`. A token or a user replaces the context's
+    /// whole login, and a certificate also replaces its key.
+    ///
+    /// # Errors
+    /// [`ContextError::ForeignAddress`].
+    pub fn over(self, name: &str, mut context: Self) -> Result<Self, ContextError> {
+        if let Some(address) = self.addr.iter().find(|address| !context.addr.contains(address)) {
+            return Err(ContextError::ForeignAddress { name: name.to_owned(), address: address.clone() });
+        }
+        let is_other_caller = match &self.user {
+            Some(_) => self.user != context.user,
+            None => self.token_file.is_some(),
+        };
+        if is_other_caller {
+            (context.token_file, context.user, context.password_file) = (None, None, None);
+        }
+        if self.cert.is_some() {
+            context.cert_key = None;
+        }
+        Ok(Self {
+            addr: if self.addr.is_empty() { context.addr } else { self.addr },
+            cluster_id: self.cluster_id.or(context.cluster_id),
+            token_file: self.token_file.or(context.token_file),
+            user: self.user.or(context.user),
+            password_file: self.password_file.or(context.password_file),
+            ca_cert: self.ca_cert.or(context.ca_cert),
+            cert: self.cert.or(context.cert),
+            cert_key: self.cert_key.or(context.cert_key),
+        })
+    }
+}
+
+fn write_addresses<S: Serializer>(addresses: &[Address], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(addresses.iter().map(ToString::to_string))
+}
+
+fn read_addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
+    let addresses = Vec::<String>::deserialize(deserializer)?;
+    // Without an address, the context's credentials would go to the default one.
+    if addresses.is_empty() {
+        return Err(D::Error::custom("a context needs an address"));
+    }
+    addresses.iter().map(|address| address.parse().map_err(D::Error::custom)).collect()
+}
+
+/// The contents of a user's file of contexts. The format must stay stable.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Contexts {
+    /// The context that `aspen` uses if nothing else names a cluster.
+    pub current: Option<String>,
+    pub contexts: BTreeMap<String, Connection>,
+}
+
+impl Contexts {
+    /// Reads the file at `path`. A user who cannot see such a file has no contexts. That includes a service
+    /// that has inherited another user's `HOME`.
+    ///
+    /// # Errors
+    /// [`ContextError::File`].
+    pub fn read(path: &Path) -> Result<Self, ContextError> {
+        if path.symlink_metadata().is_err() {
+            return Ok(Self::default());
+        }
+        let unusable = |reason| ContextError::File { path: path.to_owned(), reason };
+        let saved = text::read(path, FILE_MAX_BYTES).map_err(|error| unusable(error.to_string()))?;
+        serde_json::from_str(&saved).map_err(|error| unusable(error.to_string()))
+    }
+
+    /// Takes out the context with this name.
+    ///
+    /// # Errors
+    /// [`ContextError::Unknown`].
+    pub fn take(&mut self, name: &str) -> Result<Connection, ContextError> {
+        self.contexts.remove(name).ok_or_else(|| ContextError::unknown(name))
+    }
+}
