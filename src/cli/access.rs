@@ -9,6 +9,7 @@ use super::client_files::ClientFiles;
 use super::error::{CliError, Exit};
 use super::hints::{Reach, Words};
 use super::output::{Terminal, readable, time_of};
+use super::rotate::Rotation;
 
 pub(super) async fn client(
     client: &KvClient,
@@ -19,6 +20,9 @@ pub(super) async fn client(
     match command {
         ClientCommand::Add(args) => Box::pin(add(client, terminal, globals, args)).await?,
         ClientCommand::List => list(client, terminal, &Reach::of(globals)).await?,
+        ClientCommand::Rotate { name, out } => {
+            Box::pin(Rotation { client, globals, name, out }.run(terminal)).await?;
+        }
         ClientCommand::Revoke { name } => {
             client.revoke_client(&name).await?;
             terminal.result(&serde_json::json!({ "revoked": name }), &format!("client {name} is revoked"))?;

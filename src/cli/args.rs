@@ -4,6 +4,7 @@ mod access;
 mod backup;
 mod bench;
 mod cluster;
+mod context;
 pub(crate) mod duration;
 mod keys;
 mod member_ref;
@@ -17,6 +18,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aspen_client::environment::context::Connection;
 use aspen_client::environment::{self, DEFAULT_ADDR};
 use aspen_client::{Address, Login};
 use aspen_model::ClusterId;
@@ -29,6 +31,7 @@ pub use self::bench::BenchArgs;
 pub use self::cluster::{
     ImportArgs, MemberCommand, NodeCommand, PeerCommand, TicketCommand, UiArgs, UpgradeCommand,
 };
+pub use self::context::ContextCommand;
 pub use self::keys::{
     DelArgs, ElectArgs, ExportArgs, GetArgs, HistoryArgs, LeaseCommand, LockArgs, OfflineArgs, PutArgs,
     RangeArgs, StateArgs, TxnArgs, WatchArgs,
@@ -62,9 +65,22 @@ fn home_path() -> impl TypedValueParser<Value = PathBuf> {
 #[derive(Clone, Debug, Parser)]
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
+    // This field comes first, because parsing a field removes its argument from the matches.
+    #[command(flatten)]
+    pub(crate) typed: context::TypedFlags,
+
+    /// Connect as `aspen context add` has saved under this name; none uses no context [default: the current
+    /// context]
+    #[arg(long, global = true, env = environment::CONTEXT, value_name = "NAME", value_parser = context::name)]
+    pub context: Option<String>,
+
+    /// What flags and variables have set, once a context has filled the other fields.
+    #[arg(skip)]
+    pub(crate) beside_context: Option<Box<Connection>>,
+
     /// Comma-separated client addresses of members (port 4600 if omitted), or `unix:///PATH`; if one fails,
-    /// the next is tried [default: that of the node in ASPEN_CONFIG or /etc/aspen/aspen.toml, or
-    /// http://127.0.0.1:4600]
+    /// the next is tried [default: those of the context, or that of the node in ASPEN_CONFIG or
+    /// /etc/aspen/aspen.toml, or http://127.0.0.1:4600]
     #[arg(
         long,
         global = true,
@@ -166,7 +182,7 @@ pub enum Command {
         #[arg(long, value_name = "FILE", value_parser = home_path())]
         socket: Option<PathBuf>,
     },
-    /// Print the URL of the web console, and open it in a browser
+    /// Open the web console in a browser, and print its URL
     #[command(after_help = UI_HELP)]
     Ui(UiArgs),
     /// Print the value of one key; use range to list several
@@ -193,7 +209,7 @@ pub enum Command {
     Range(RangeArgs),
     /// List the past changes of a key or a prefix with their times, the oldest first
     #[command(
-        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m\n  aspen history greeting --backup chain/\n\nTo take back a change, pass its revision to `aspen undo`."
+        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m\n  aspen history --since 14:00 --summary\n  aspen history --since 14:00 --by cleaner --diff\n  aspen history greeting --backup chain/\n\nTo take back a change, pass its revision to `aspen undo`."
     )]
     History(HistoryArgs),
     /// Take back the changes of a revision or of a range of revisions, and keep all other writes
@@ -215,7 +231,10 @@ pub enum Command {
     Lease(LeaseCommand),
     /// Open a local port that tunnels to the cluster, also through NAT
     Connect(ConnectArgs),
-    /// Add, list and revoke clients, each with its own key or token and its own permissions
+    /// Save the addresses and credentials of clusters under names, and choose the one that commands use
+    #[command(subcommand, after_help = context::HELP)]
+    Context(ContextCommand),
+    /// Add, list and revoke clients, each with its own key or token and its own permissions, and rotate tokens
     #[command(subcommand)]
     Client(ClientCommand),
     /// Print the certificate of the CA that auto_tls derives from the cluster secret; no node has to run
@@ -302,7 +321,11 @@ impl Command {
     /// Whether this command logs in when a user name is given. If it does not, the user must not be asked for
     /// a password.
     pub(super) fn logs_in(&self) -> bool {
-        self.uses_addresses() && !matches!(self, Self::WaitReady { .. } | Self::Ui(_) | Self::Init { .. })
+        self.uses_addresses()
+            && !matches!(
+                self,
+                Self::WaitReady { .. } | Self::Ui(UiArgs { serve: false, .. }) | Self::Init { .. }
+            )
     }
 
     /// Whether this command contacts the nodes of `--addr`. Offline commands, such as the check of a backup
@@ -310,6 +333,7 @@ impl Command {
     pub(super) fn uses_addresses(&self) -> bool {
         match self {
             Self::Completion { .. } | Self::Connect(_) | Self::Ca(_) | Self::Token(_) => false,
+            Self::Context(_) => false,
             Self::Get(GetArgs { state, .. })
             | Self::Range(RangeArgs { state, .. })
             | Self::Export(ExportArgs { state, .. }) => state.offline.backup.is_none(),
@@ -317,6 +341,27 @@ impl Command {
             Self::Backup(args) => !args.check && !args.list,
             Self::Restore(args) => args.output.is_none(),
             _ => true,
+        }
+    }
+
+    /// Whether this command can delete keys, history, members or credentials of the cluster. Such a command
+    /// names its context.
+    pub(super) fn destroys_data(&self) -> bool {
+        match self {
+            Self::Del(DelArgs { dry_run, .. })
+            | Self::Undo(UndoArgs { dry_run, .. })
+            | Self::Import(ImportArgs { dry_run, .. }) => !dry_run,
+            Self::Restore(args) => !args.dry_run && args.output.is_none(),
+            Self::Txn(_)
+            | Self::Compact { .. }
+            | Self::Lease(LeaseCommand::Revoke { .. })
+            | Self::Member(MemberCommand::Remove { .. } | MemberCommand::Replace { .. })
+            | Self::Peer(PeerCommand::Remove { .. })
+            | Self::Client(ClientCommand::Revoke { .. } | ClientCommand::Rotate { .. })
+            | Self::User(UserCommand::Delete { .. })
+            | Self::Role(RoleCommand::Delete { .. })
+            | Self::Auth(AuthCommand::Disable) => true,
+            _ => false,
         }
     }
 }
@@ -341,8 +386,10 @@ Exit codes:
   3  it is unreachable, has no quorum or no leader, or is not bootstrapped yet";
 
 const UI_HELP: &str = "\
-The URL is that of a reachable member from --addr. The browser is the command in BROWSER, or xdg-open if there
-is a display. The URL contains no secret: the console asks for the token.";
+The URL is that of a reachable member from --addr, and the console asks for a token. With --serve, it is a port on
+127.0.0.1 that only your Unix user can use, until Ctrl-C. The console then has this command's CA and login, and
+follows a failover. The URL contains no secret. The browser is the command in BROWSER, or xdg-open if there is a
+display.";
 
 const WATCH_HELP: &str = "\
 The command runs once for each change, in order, with the environment variables ASPEN_EVENT (put or delete),

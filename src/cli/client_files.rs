@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use aspen_client::tls::read_certificates;
-use aspen_client::{BuildError, KvClient};
+use aspen_client::{Address, BuildError, KvClient};
 use tempfile::NamedTempFile;
 
 use crate::args::Globals;
@@ -19,7 +19,7 @@ use crate::error::CliError;
 use crate::hints::quoted;
 use crate::output::Terminal;
 
-const TOKEN_FILE: &str = "token";
+pub(super) const TOKEN_FILE: &str = "token";
 const CA_FILE: &str = "ca.pem";
 
 /// The number of bytes that one line of a PEM file encodes.
@@ -85,19 +85,34 @@ impl ClientFiles {
 
     fn write(&self, token: &str) -> io::Result<()> {
         if let Some(ca) = &self.ca {
-            self.draft(ca, 0o644)?.persist(self.directory.join(CA_FILE))?;
+            draft(&self.directory, ca, 0o644)?.persist(self.directory.join(CA_FILE))?;
         }
-        self.draft(&format!("{token}\n"), 0o600)?.persist_noclobber(self.directory.join(TOKEN_FILE))?;
+        draft(&self.directory, &format!("{token}\n"), 0o600)?
+            .persist_noclobber(self.directory.join(TOKEN_FILE))?;
         File::open(&self.directory)?.sync_all()
     }
+}
 
-    fn draft(&self, text: &str, mode: u32) -> io::Result<NamedTempFile> {
-        let mut file = NamedTempFile::new_in(&self.directory)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().set_permissions(Permissions::from_mode(mode))?;
-        file.as_file().sync_all()?;
-        Ok(file)
+/// Writes the CA that this command trusts into a program's directory, if it has one and connects with TLS.
+pub(super) fn save_ca(globals: &Globals, directory: &Path) -> io::Result<()> {
+    let path = directory.join(CA_FILE);
+    let is_source =
+        globals.ca_cert.as_ref().is_some_and(|source| source.canonicalize().ok() == path.canonicalize().ok());
+    if !is_source
+        && globals.addresses().iter().any(Address::has_tls)
+        && let Some(ca) = trusted_ca(globals).map_err(io::Error::other)?
+    {
+        draft(directory, &ca, 0o644)?.persist(path)?;
     }
+    Ok(())
+}
+
+fn draft(directory: &Path, text: &str, mode: u32) -> io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new_in(directory)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.as_file().sync_all()?;
+    Ok(file)
 }
 
 fn has_tls(urls: &[String]) -> bool {

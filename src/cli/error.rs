@@ -2,10 +2,12 @@
 
 mod body;
 pub(crate) mod connect;
+pub(crate) mod context;
 pub(crate) mod edit;
 mod exit;
 mod explain;
 pub(crate) mod password;
+pub(crate) mod rotate;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,9 +23,11 @@ use aspen_model::{ClusterId, KvError, NodeId, key_count};
 use bytesize::ByteSize;
 
 use self::connect::ConnectError;
+use self::context::ContextCommandError;
 use self::edit::EditError;
 pub use self::exit::Exit;
 use self::password::PasswordError;
+use self::rotate::RotateError;
 use crate::local_node::error::LocalNodeError;
 
 /// Why a command failed.
@@ -44,6 +48,10 @@ pub(super) enum CliError {
     WithoutLocalFile { problem: LocalNodeError, source: Box<CliError> },
     #[error(transparent)]
     Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Context(#[from] ContextCommandError),
+    #[error(transparent)]
+    Rotate(#[from] RotateError),
     #[error(transparent)]
     Backup(aspen_backup::Error),
     #[error(transparent)]
@@ -121,16 +129,12 @@ pub(super) enum CliError {
     TooLargeToRestore { count: u64, key: String },
     #[error("an empty prefix matches every key, so it does not narrow the undo; nothing was changed")]
     UndoOfEmptyPrefix,
-    #[error("found no change of the selected keys in {}; nothing was changed", revisions.describe())]
-    NothingToUndo { revisions: Revisions },
+    #[error(transparent)]
+    Undo(#[from] crate::undo::error::UndoError),
     #[error("cannot undo {revisions}, which needs the keys from revision {} on: {source}; nothing was changed", revisions.before())]
     CannotUndo { revisions: Revisions, action: &'static str, source: Box<CliError> },
     #[error("the chain in {} is of another cluster, or of this one before a recovery; nothing was changed", path.display())]
     ForeignChain { path: PathBuf },
-    #[error("a later write has changed {} of this undo, starting with {key}; nothing was changed", key_count(*count))]
-    ChangedSince { count: u64, key: String },
-    #[error("the undo kept {} that a client wrote meanwhile, starting with {key}; all other changes were made", key_count(*count))]
-    ChangedMeanwhile { count: u64, key: String },
     #[error("the cluster differs from the file in {}", key_count(*count))]
     Drift { count: u64 },
     #[error("the {command} stopped after {done} of {planned} changes: {source}")]
@@ -197,6 +201,11 @@ pub(super) enum CliError {
     SameCluster { url: String },
     #[error("the node is not ready after {} s: {reason}", within.as_secs_f64())]
     NotReady { within: Duration, reason: String },
+    /// The local node has not opened its client port, and has given `reason` on its readiness socket.
+    #[error("the node on this machine runs, but does not serve clients yet: {reason}")]
+    NodeWaits { reason: String, source: Box<CliError> },
+    #[error("cannot open a port for the console on 127.0.0.1: {0}")]
+    ConsolePort(io::Error),
     #[error("the benchmark failed: {0}")]
     Bench(OperationError),
     #[error("{mistake}; nothing was run")]

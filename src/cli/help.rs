@@ -47,7 +47,8 @@ Monitoring commands:
   bench       Measure throughput and latency
 
 Access commands:
-  client      Add, list and revoke clients
+  context     Save how to reach a cluster, and switch between clusters
+  client      Add, list and revoke clients, and rotate their tokens
   user        Manage users, with their passwords and roles
   role        Manage roles and their permissions
   auth        Show, enable or disable the authentication of users

@@ -4,26 +4,24 @@
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::{fmt, iter};
 
-use aspen_client::printable::needs_escape;
+use aspen_client::printable::{may_be_secret, needs_escape};
 use aspen_store::suggest;
 use clap::Parser;
 use clap::error::ErrorKind;
 
 use super::args::{Cli, Globals};
 
-/// Commands that are suggested without the user's connection flags, such as `--addr`. Each is meant for
-/// another node or another user, or contacts no node.
-const FOR_ELSEWHERE: [&str; 7] = [
-    "backup --check",
-    "client add",
-    "connect",
-    "member add-learner",
-    "member remove",
-    "member replace",
-    "ticket new",
-];
+/// Commands that are suggested without the user's connection flags, such as `--addr`, because each is meant
+/// for another node or another user. They do get `--context`: without it, they would change the cluster of the
+/// current context.
+const FOR_ELSEWHERE: [&str; 5] =
+    ["client add", "member add-learner", "member remove", "member replace", "ticket new"];
+
+/// Commands that use no connection flags.
+const UNCONNECTED: [&str; 3] = ["backup --check", "connect", "context"];
 
 /// Commands that show one node's view. A node's report suggests them to get the view of another node.
 const VIEWS: [&str; 3] = ["doctor", "member list", "status"];
@@ -87,18 +85,26 @@ pub(super) struct Reach(Vec<(&'static str, OsString)>);
 
 impl Reach {
     pub(super) fn of(globals: &Globals) -> Self {
-        let addresses: Vec<_> = globals.addr.iter().map(ToString::to_string).collect();
+        let context = globals
+            .context
+            .as_ref()
+            .filter(|_| globals.context_name().is_some() || globals.typed.has("context"));
+        let given = globals.given();
+        let secret_file =
+            |path: PathBuf| if may_be_secret(&path) { "FILE".into() } else { path.into_os_string() };
+        let addresses: Vec<_> = given.addr.iter().map(ToString::to_string).collect();
         // A user name with a colon may be `NAME:PASSWORD`, so a placeholder is shown instead.
-        let user = globals.user.as_deref().map(|user| if user.contains(':') { "NAME" } else { user });
+        let user = given.user.as_deref().map(|user| if user.contains(':') { "NAME" } else { user });
         let flags = [
+            ("--context", context.map(Into::into)),
             ("--addr", (!addresses.is_empty()).then(|| OsString::from(addresses.join(",")))),
-            ("--cluster-id", globals.cluster_id.map(|id| id.to_string().into())),
-            ("--token-file", globals.token_file.clone().map(Into::into)),
+            ("--cluster-id", given.cluster_id.map(|id| id.to_string().into())),
+            ("--token-file", given.token_file.map(secret_file)),
             ("--user", user.map(Into::into)),
-            ("--password-file", globals.password_file.clone().map(Into::into)),
-            ("--ca-cert", globals.ca_cert.clone().map(Into::into)),
-            ("--cert", globals.cert.clone().map(Into::into)),
-            ("--cert-key", globals.cert_key.clone().map(Into::into)),
+            ("--password-file", given.password_file.map(secret_file)),
+            ("--ca-cert", given.ca_cert.map(Into::into)),
+            ("--cert", given.cert.map(secret_file)),
+            ("--cert-key", given.cert_key.map(secret_file)),
         ];
         let given = flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)));
         // Omit flags that name a systemd credential file. Such a file exists only while its unit runs, so a
@@ -135,6 +141,10 @@ impl Reach {
     }
 
     fn complete_command(&self, command: &str) -> String {
+        if FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
+            let context = self.0.iter().find(|(flag, _)| *flag == "--context").map(|(_, name)| name);
+            return format!("{} {command}", Words::of(&["aspen"]).flag("--context", context));
+        }
         let addresses =
             self.0.iter().find(|(flag, _)| *flag == "--addr").map(|(_, list)| list.to_string_lossy());
         let several: Vec<&str> =
@@ -172,9 +182,9 @@ impl Reach {
 ///
 /// - `command` does not parse, for example because it is only a command's name without its required
 ///   arguments.
-/// - It is `aspen ticket`, which is run on the new node, or is listed in `FOR_ELSEWHERE`.
+/// - It is `aspen ticket`, which is run on the new node, or is listed in `UNCONNECTED`.
 fn is_for_same_cluster(command: &str) -> bool {
-    if command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
+    if command == "ticket" || UNCONNECTED.iter().any(|start| command.starts_with(start)) {
         return false;
     }
     // An invalid value is accepted here, because a suggested command may contain a placeholder such as `ID`.
@@ -220,6 +230,16 @@ mod tests {
         assert_eq!(
             reach.complete_report("`aspen compact 7` on time"),
             format!("`aspen {flags} compact 7` on time")
+        );
+    }
+
+    #[test]
+    fn a_command_for_another_member_keeps_only_the_context() {
+        let reach =
+            Reach::of(&Globals::try_parse_from(["aspen", "--context", "b", "--user", "ann"]).unwrap());
+        assert_eq!(
+            reach.complete("`aspen member remove 3`, `aspen status`, `aspen context list`"),
+            "`aspen --context b member remove 3`, `aspen --context b --user ann status`, `aspen context list`"
         );
     }
 

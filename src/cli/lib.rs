@@ -13,6 +13,7 @@ mod client_files;
 mod cluster;
 mod colour;
 mod connect;
+mod context;
 mod diff;
 mod doctor;
 mod du;
@@ -40,6 +41,7 @@ mod past;
 mod peers;
 mod read;
 mod restore;
+mod rotate;
 mod secrets;
 mod shell;
 mod signals;
@@ -72,6 +74,7 @@ use self::hints::Reach;
 use self::outage::Outage;
 use self::outcome::{OnClosedPipe, Stdout, Writing};
 use aspen_bench::http::HttpNodes;
+use aspen_client::environment::DEFAULT_ADDR;
 use aspen_client::token::HttpToken;
 use aspen_client::{KnownClusters, KvClient, Login};
 use clap::CommandFactory;
@@ -93,9 +96,24 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
     let mut stdout = Stdout { stream: stdout, on_closed_pipe };
     let mut terminal = Terminal { stdin, stdout: &mut stdout, stderr, is_interactive, colours };
     let json = cli.globals.json;
+    let selected = match &cli.command {
+        Command::Context(_) => Ok(()),
+        // A command that contacts no node needs the context only for the commands that it suggests.
+        command => cli
+            .globals
+            .apply_context()
+            .or_else(|error| if command.uses_addresses() { Err(error) } else { Ok(()) }),
+    };
     let reach = Reach::of(&cli.globals);
     if json {
         terminal.colours = Colours::OF_JSON;
+    }
+    if let Err(error) = selected.map_err(CliError::from) {
+        terminal.print_error(&error, &reach);
+        return error.exit();
+    }
+    if let Some(name) = cli.globals.context_name().filter(|_| cli.command.destroys_data()) {
+        terminal.note(&format!("using the context {name}"));
     }
     // With `--json`, an error must not be preceded by a second JSON document with these warnings. So they are
     // held back, and printed to the standard error only if the command ends without an error.
@@ -107,10 +125,6 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
     // Remember which token file is used, to explain an error later. With `--user`, the file is ignored and
     // its token is not sent.
     let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
-    // `known` holds the cluster ID that was last seen at each address. Ignore it if the command contacts no
-    // node, for example if it only reads a backup. After a cluster recovery, the addresses may have different
-    // stored IDs. Building the client then fails, which must not stop such a command.
-    let known = known.filter(|_| cli.command.uses_addresses());
     let client = client_for(&mut cli, known.clone(), &mut terminal).await;
     let globals = cli.globals.clone();
     let (result, caught) = match client {
@@ -127,11 +141,18 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
     if json && result.is_ok() && !warnings.is_empty() {
         writeln!(terminal.stderr, "{}", serde_json::json!({ "warning": warnings.join("; ") })).ok();
     }
+    let result = match result {
+        Err(error) => Err(wait_ready::explain(error).await),
+        done => done,
+    };
     result.unwrap_or_else(|error| {
         if error.is_closed_pipe() && on_closed_pipe == OnClosedPipe::Stop {
             return Exit::Done;
         }
-        let error = error.explain_ticket(token_file).explain_local_node(&globals);
+        let error = error
+            .explain_rotation(token_file.as_deref())
+            .explain_ticket(token_file)
+            .explain_local_node(&globals);
         terminal.print_error(&error, &reach);
         // After Ctrl-C, a shell aborts its script only if the command has died by that signal.
         if let Some(caught) = caught.filter(|caught| caught.is_from_keyboard) {
@@ -148,6 +169,11 @@ async fn client_for(
     terminal: &mut Terminal<'_>,
 ) -> Result<KvClient, CliError> {
     let Cli { globals, command } = cli;
+    // A command that contacts no node never uses its client, so no file of a connection may stop it. It may
+    // be about to write that file, as in `aspen ca > ca.pem`.
+    if !command.uses_addresses() {
+        return Ok(KvClient::builder().address(DEFAULT_ADDR.into()).build()?);
+    }
     if command.logs_in() {
         globals.login = password::of_user(globals)?.map(|(user, password)| Login::new(user, password));
     }
@@ -259,6 +285,7 @@ async fn dispatch(
         Command::Elect(args) => lock::elect(client, terminal, args).await,
         Command::Lease(command) => lease::lease(client, terminal, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, globals.timeout, args)).await,
+        Command::Context(command) => Box::pin(context::run(terminal, &globals, command)).await,
         Command::Client(command) => access::client(client, terminal, &globals, command).await,
         Command::Ca(args) => secrets::print_ca(terminal, &args),
         Command::Token(args) => secrets::print_token(terminal, &args),

@@ -29,7 +29,9 @@ const TYPED_LINE_BYTES: usize = 4096;
 /// a file, an environment variable or a prompt, in that order.
 pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
     let environment = Environment::of_process();
-    let user = match globals.user.clone().or_else(|| environment.user(globals.token_file.as_deref())) {
+    let of_variable =
+        || environment.user(globals.token_file.as_deref()).filter(|_| !globals.ignores_variables());
+    let user = match globals.user.clone().or_else(of_variable) {
         Some(user) if user.contains(':') && !is_supplied(globals) => {
             return Err(PasswordError::InArgument.into());
         }
@@ -58,6 +60,7 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
 /// the token may have more permissions than `ASPEN_USER` has.
 pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
     let is_ignored = globals.user.is_none()
+        && !globals.ignores_variables()
         && globals.token_file.is_some()
         && Environment::of_process().user(None).is_some();
     is_ignored.then_some(

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{env, process};
 
+use aspen_client::environment::{self, context};
 use aspen_client::{KnownClusters, Login};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
@@ -27,15 +28,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::completion::Completion;
 use self::history::HistoryFile;
-use super::args::{Cli, Command, Globals};
+use super::args::{Cli, Command, ContextCommand, Globals};
 use super::client_of;
 use super::colour::{self, Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use crate::hints::Reach;
 use crate::{help, password, usage};
-
-const PROMPT: &str = "aspen> ";
 
 /// Default timeout of the health request that the shell sends at startup to see which cluster answers. It
 /// leaves time to try a second member if the first is unresponsive.
@@ -99,6 +98,7 @@ impl Shell {
         known: Option<KnownClusters>,
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
+        self.globals.apply_context()?;
         if let Some((user, password)) = password::of_user(&self.globals)? {
             self.globals.login = Some(Login::new(user, &password));
             self.password = Some(password);
@@ -152,7 +152,9 @@ impl Shell {
         let mut editor = Editor::<_, FileHistory>::with_config(config)?;
         editor.set_helper(Some(Completion { runtime, globals: &self.globals, known }));
         let mut history = HistoryFile::load(editor.history_mut(), terminal);
-        let prompt = (PROMPT, terminal.colours.out(STRONG, PROMPT));
+        let plain =
+            self.globals.context_name().map_or("aspen> ".to_owned(), |name| format!("aspen {name}> "));
+        let prompt = (plain.as_str(), terminal.colours.out(STRONG, &plain));
         loop {
             let text = match editor.readline(&prompt) {
                 Ok(text) => text,
@@ -195,9 +197,12 @@ impl Shell {
                     let command = Command::from_arg_matches(&typed).ok();
                     let logs_in = command.as_ref().is_some_and(Command::logs_in) && !names_caller(&typed);
                     let password = self.password.as_ref().filter(|_| logs_in);
+                    // The shell stays with its context, whatever becomes current meanwhile. Otherwise the prompt
+                    // would name the wrong cluster, and the password would go to it.
                     let mut child = process::Command::new(program)
                         .args(self.kept_flags(&typed))
                         .args(words)
+                        .env(environment::CONTEXT, self.globals.context_name().unwrap_or(context::NONE))
                         .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
@@ -234,13 +239,17 @@ impl Shell {
 
     /// Returns the flags that the shell was started with, as arguments for the command `typed`. Flags that
     /// `typed` sets itself are left out. So are `--user` and `--password-file` if `typed` has its own
-    /// credentials.
+    /// credentials, and all flags of the connection if it is about another context.
     fn kept_flags(&self, typed: &ArgMatches) -> Vec<OsString> {
+        let is_elsewhere = typed.subcommand_name() == Some("context")
+            || typed.value_source("context") == Some(ValueSource::CommandLine);
         let mut kept = Vec::new();
         for argument in Globals::command().get_arguments() {
             let id = argument.get_id().as_str();
             let is_in = |matches: &ArgMatches| matches.value_source(id) == Some(ValueSource::CommandLine);
-            let is_replaced = is_in(typed) || (matches!(id, "user" | "password_file") && names_caller(typed));
+            let is_replaced = is_in(typed)
+                || (matches!(id, "user" | "password_file") && names_caller(typed))
+                || (is_elsewhere && !matches!(id, "json" | "timeout"));
             if !is_in(&self.flags) || is_replaced {
                 continue;
             }
@@ -260,9 +269,12 @@ impl Shell {
     }
 }
 
-/// Whether the typed command has its own `--user` or `--token-file`, which then replaces the shell's login.
+/// Whether the typed command has its own `--user`, `--token-file` or `--context`, which then replaces the
+/// shell's login.
 fn names_caller(typed: &ArgMatches) -> bool {
-    ["user", "token_file"].iter().any(|id| typed.value_source(id) == Some(ValueSource::CommandLine))
+    ["user", "token_file", "context"]
+        .iter()
+        .any(|id| typed.value_source(id) == Some(ValueSource::CommandLine))
 }
 
 /// Builds the clap definition for lines typed in the shell: `aspen`'s usual commands, plus `exit` and the
@@ -286,6 +298,9 @@ fn definition() -> clap::Command {
 /// without printing anything.
 fn hint(command: &Command) -> Option<&'static str> {
     match command {
+        Command::Context(ContextCommand::Use { .. }) => {
+            Some("this shell keeps its cluster; start another one to switch")
+        }
         Command::Watch(_) => Some("watching; press Ctrl-C to stop"),
         Command::Put(args) if args.value.as_ref().is_some_and(|value| value == "-") => {
             Some("type the value, then Ctrl-D")

@@ -1,11 +1,13 @@
 //! What an operator types at one node, and what is answered: in words, and in JSON for programs.
 
 mod arguments;
+mod contexts;
 mod etcd_habits;
 mod everyday;
 mod long_commands;
 mod members;
 mod outcomes;
+mod rotation;
 mod secrets;
 mod shell;
 mod suggestions;

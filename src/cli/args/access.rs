@@ -16,6 +16,16 @@ pub enum ClientCommand {
     Add(AddClientArgs),
     /// List the clients and their permissions
     List,
+    /// Give a client a new token with the same permissions, and end its old one
+    #[command(after_help = ROTATE_HELP)]
+    Rotate {
+        /// The client's name
+        name: String,
+        /// Write the files token and ca.pem into this directory [default: replace the token file that this
+        /// command uses, if it is this client's]
+        #[arg(long, value_name = "DIR", value_parser = super::home_path())]
+        out: Option<PathBuf>,
+    },
     /// Revoke a client's key, token or ticket, and close its connections and watches
     #[command(aliases = ["delete", "remove", "del"])]
     Revoke {
@@ -94,6 +104,15 @@ Examples:
   aspen client add ci --prefix builds/
   aspen client add app --prefix /app/ --token --out app
   aspen client add dashboard --read-only --token > dashboard.token";
+
+const ROTATE_HELP: &str = "\
+The old token ends at once, so give the program its new one next. A token file is replaced only if it holds this
+client's current token. The new token is saved beside that file before it is sent. After an interruption, repeat the
+command. It needs cluster version 6.
+
+Examples:
+  aspen client rotate app --out app
+  aspen --context home client rotate laptop";
 
 pub(super) const CA_HELP: &str = "\
 The certificate is the same on all members, and is no secret. While the cluster secret has two lines, there are

@@ -5,13 +5,16 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
+use aspen_client::printable::may_be_secret;
+
 use super::call::{split_flag, without_password};
 use crate::args::{Cli, Globals};
 use crate::hints::{Reach, Words, quoted};
 
 /// The global flags of `aspen` that take a value, except `--user`, whose value may contain a password and is
 /// handled separately.
-const OWN: [&str; 8] = [
+const OWN: [&str; 9] = [
+    "--context",
     "--addr",
     "--cluster-id",
     "--token-file",
@@ -144,12 +147,12 @@ impl Connection {
         // If there is a token file and no `--user`, make `etcdctl` log in as root with the token as the
         // password. Pass the token in an environment variable, because an argument would be visible in the
         // process list.
-        let token_file = globals.token_file.filter(|_| globals.user.is_none());
+        let token_file = globals.token_file.filter(|file| globals.user.is_none() && !may_be_secret(file));
         let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
         Some(format!("{}{words}", user.unwrap_or_default()))
     }
 
-    /// Parses the collected flag values as `aspen`'s global flags, with defaults from environment variables.
+    /// Parses the collected flag values as `aspen`'s global flags, with defaults from variables and the context.
     /// Returns `None` if they are invalid.
     fn globals(&self) -> Option<Globals> {
         let mut values = self.values.clone();
@@ -162,11 +165,11 @@ impl Connection {
                 |one: &str| if one.contains("://") { one.to_owned() } else { format!("https://{one}") };
             *addresses = addresses.to_str()?.split(',').map(with_scheme).collect::<Vec<_>>().join(",").into();
         }
-        values
-            .iter()
-            .fold(Words::default(), |words, (flag, value)| words.flag(flag, Some(value)))
-            .parse()
-            .ok()
+        let words =
+            values.iter().fold(Words::default(), |words, (flag, value)| words.flag(flag, Some(value)));
+        let mut globals: Globals = words.parse().ok()?;
+        globals.apply_context().ok()?;
+        Some(globals)
     }
 }
 

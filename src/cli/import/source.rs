@@ -98,7 +98,9 @@ impl<'t> SourceStore<'t> {
         let password = args.source_password_file.as_deref().map(|path| secret_file::read_once(path, None));
         let identity =
             args.source_cert.clone().map(|cert| (cert.clone(), args.source_cert_key.clone().unwrap_or(cert)));
-        let shared = globals.tls_files();
+        // The source is not among a context's addresses, so it gets only the files of flags and variables.
+        let given = globals.given();
+        let shared = aspen_client::environment::tls_files(given.ca_cert, given.cert, given.cert_key);
         let files = TlsFiles {
             authorities: args.source_ca_cert.clone().or(shared.authorities),
             identity: identity.or(shared.identity),

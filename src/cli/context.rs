@@ -1,0 +1,190 @@
+//! `aspen context`, which changes the user's file of contexts. It contacts no node.
+//!
+//! # Invariants
+//!
+//! The file is replaced in one step, so readers need no lock. Writers hold a lock from reading to replacing,
+//! so none loses another's change.
+
+mod selection;
+
+use std::fs::{DirBuilder, File, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{self, Path};
+use std::time::Duration;
+
+use aspen_client::environment::context::{Connection, Contexts, NONE};
+use aspen_client::environment::{self, Environment};
+use aspen_client::tls::Connector;
+use aspen_client::token::HttpToken;
+use aspen_client::{BuildError, ContextError};
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use crate::args::{ContextCommand, Globals};
+use crate::error::context::ContextCommandError;
+use crate::error::password::PasswordError;
+use crate::error::{CliError, Exit};
+use crate::output::Terminal;
+
+/// Longest wait for other commands that change the file. Each of them needs two syncs.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Pause between two attempts to take the lock. It is about as long as a sync.
+const LOCK_PAUSE: Duration = Duration::from_millis(10);
+
+pub(super) async fn run(
+    terminal: &mut Terminal<'_>,
+    globals: &Globals,
+    command: ContextCommand,
+) -> Result<Exit, CliError> {
+    match command {
+        ContextCommand::Add { name, replace } => {
+            let context = checked(globals.typed_connection())?;
+            let is_current = change(|saved| match saved.contexts.insert(name.clone(), context) {
+                Some(_) if !replace => Err(ContextCommandError::Exists { name: name.clone() }),
+                _ => Ok(saved.current.as_ref() == Some(&name)),
+            })
+            .await?;
+            terminal.result(&json!({ "added": name }), &format!("context {name} is saved"))?;
+            if !is_current && terminal.is_interactive {
+                terminal.note(&format!("to make it the default, run `aspen context use {name}`"));
+            }
+        }
+        ContextCommand::Use { name } => {
+            let current = Some(name).filter(|name| name != NONE);
+            change(|saved| match &current {
+                Some(name) if !saved.contexts.contains_key(name) => Err(ContextError::unknown(name).into()),
+                _ => {
+                    saved.current.clone_from(&current);
+                    Ok(())
+                }
+            })
+            .await?;
+            let text = format!("the current context is {}", current.as_deref().unwrap_or(NONE));
+            terminal.result(&json!({ "current": current }), &text)?;
+            warn_of_variables(terminal);
+        }
+        ContextCommand::List => list(terminal)?,
+        ContextCommand::Remove { name } => {
+            let was_current = change(|saved| {
+                saved.take(&name)?;
+                Ok(saved.current.take_if(|current| *current == name).is_some())
+            })
+            .await?;
+            terminal.result(&json!({ "removed": name }), &format!("context {name} is removed"))?;
+            if was_current {
+                terminal.note("no context is current now, so commands go to the node on this machine");
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Checks that later commands can use these settings, and makes their paths absolute.
+fn checked(mut context: Connection) -> Result<Connection, CliError> {
+    let Connection { addr, token_file, user, password_file, ca_cert, cert, cert_key, .. } = &mut context;
+    if addr.is_empty() {
+        return Err(ContextCommandError::NoAddress.into());
+    }
+    match user {
+        Some(_) if token_file.is_some() => return Err(ContextCommandError::TwoLogins.into()),
+        Some(user) if user.contains(':') && password_file.is_none() => {
+            return Err(PasswordError::InArgument.into());
+        }
+        None if password_file.is_some() => return Err(PasswordError::NoUser.into()),
+        _ => {}
+    }
+    for path in [token_file, password_file, ca_cert, cert, cert_key].into_iter().flatten() {
+        match path::absolute(&*path) {
+            Ok(absolute) if absolute.is_file() && absolute.to_str().is_some() => *path = absolute,
+            _ => return Err(ContextCommandError::NotAFile { path: path.clone() }.into()),
+        }
+    }
+    if let Some(path) = &context.token_file {
+        HttpToken::read(path)?;
+    }
+    if let Some(path) = &context.password_file {
+        Environment::of_process().read_password(path)?;
+    }
+    let Connection { ca_cert, cert, cert_key, .. } = context.clone();
+    Connector::new(&environment::tls_files(ca_cert, cert, cert_key), &[]).map_err(BuildError::from)?;
+    Ok(context)
+}
+
+fn list(terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+    let saved = Environment::of_process().contexts()?;
+    if terminal.is_json() {
+        return terminal.json(&saved);
+    }
+    if saved.contexts.is_empty() {
+        terminal.note("there are no contexts; add one with `aspen context add NAME --addr ADDRESSES`");
+        return Ok(());
+    }
+    let row = |(name, context): (&String, &Connection)| {
+        let mark = if saved.current.as_ref() == Some(name) { "*" } else { "" };
+        let addresses: Vec<_> = context.addr.iter().map(ToString::to_string).collect();
+        let login = match context {
+            Connection { user: Some(user), .. } => format!("user {user}"),
+            Connection { token_file: Some(path), .. } => format!("token {}", path.display()),
+            Connection { cert: Some(path), .. } => format!("certificate {}", path.display()),
+            _ => "-".to_owned(),
+        };
+        vec![mark.to_owned(), name.clone(), addresses.join(","), login]
+    };
+    terminal.table(&["CURRENT", "NAME", "ADDRESSES", "LOGIN"], saved.contexts.iter().map(row))?;
+    warn_of_variables(terminal);
+    Ok(())
+}
+
+fn warn_of_variables(terminal: &mut Terminal<'_>) {
+    let variables = Environment::of_process().overriding_variables();
+    if !variables.is_empty() {
+        terminal
+            .note(&format!("these variables win over the current context here: {}", variables.join(", ")));
+    }
+}
+
+/// Applies `edit` to the saved contexts, and saves them unless it fails.
+async fn change<T>(
+    edit: impl FnOnce(&mut Contexts) -> Result<T, ContextCommandError>,
+) -> Result<T, ContextCommandError> {
+    let path = Environment::of_process().contexts_file().ok_or(ContextCommandError::NoHome)?;
+    let unwritable = |source| ContextCommandError::Unwritable { path: path.clone(), source };
+    let _lock = lock(&path).await.map_err(unwritable)?;
+    let mut contexts = Contexts::read(&path)?;
+    let result = edit(&mut contexts)?;
+    save(&path, &contexts).map_err(unwritable)?;
+    Ok(result)
+}
+
+/// Locks a file beside `path`. The file at `path` cannot carry the lock, because each change replaces it.
+async fn lock(path: &Path) -> io::Result<File> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory_of(path))?;
+    let file = File::options().create(true).append(true).mode(0o600).open(path.with_extension("lock"))?;
+    let wait = async {
+        loop {
+            match file.try_lock() {
+                Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
+                locked => return locked,
+            }
+        }
+    };
+    let busy = |_| io::Error::other("another command keeps the file locked");
+    tokio::time::timeout(LOCK_TIMEOUT, wait).await.map_err(busy)??;
+    Ok(file)
+}
+
+fn save(path: &Path, contexts: &Contexts) -> io::Result<()> {
+    // A symbolic link, as into a repository of the user's settings, stays one.
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let mut draft = NamedTempFile::new_in(directory_of(&path))?;
+    draft.write_all((serde_json::to_string_pretty(contexts)? + "\n").as_bytes())?;
+    draft.as_file().sync_all()?;
+    draft.persist(&path)?;
+    File::open(directory_of(&path))?.sync_all()
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().expect("the file is in a directory")
+}
