@@ -5,6 +5,9 @@
 # `bin` is the directory of the programs; without it they are taken from the PATH. After sourcing this file, a script may
 # redefine `fail` and the functions that say where a node is.
 
+# The developer's own contexts must not lend a script their addresses or credentials.
+export ASPEN_CONTEXT=none
+
 # The process ids of the nodes, by node id.
 pid=()
 # Words before the node's program, such as `nohup`.

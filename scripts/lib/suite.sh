@@ -8,6 +8,9 @@
 
 source scripts/lib/debian.sh
 
+# The developer's own contexts must not lend a script their addresses or credentials.
+export ASPEN_CONTEXT=none
+
 cannot() {
   printf 'the test cannot run here: %s\n' "${1//$'\n'/ }" >&2
   exit 77

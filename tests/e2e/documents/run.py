@@ -45,9 +45,10 @@ class Shell:
     def __init__(self, directory, environment, enter=()):
         self.directory = directory
         self.terminals = []
-        # A home of its own: `aspen` remembers there which cluster answers at an address.
+        # A home of its own: `aspen` remembers there which cluster answers at an address, and its contexts.
         self.environment = {**environment, "HOME": str(directory)}
-        self.environment.pop("XDG_STATE_HOME", None)
+        for variable in ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "ASPEN_CONTEXT"):
+            self.environment.pop(variable, None)
         self.enter = list(enter)
         directory.mkdir(exist_ok=True)
         self.state = directory / ".state"

@@ -44,6 +44,7 @@ pub(super) fn shell(dir: &Path, line: &str) -> Output {
     let programs = Path::new(programs::ASPEN).parent().unwrap();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
+    shell.env("XDG_CONFIG_HOME", dir).env_remove("ASPEN_CONTEXT");
     shell.args(["-c", line]).current_dir(dir).env("PATH", path).env("XDG_STATE_HOME", dir).output().unwrap()
 }
 

@@ -163,6 +163,7 @@ async fn daily_service_keeps_a_week_of_three_members_unless_a_count_is_set() {
         service
             .arg(units.join("aspen-backup.sh"))
             .env("BACKUP_DIRECTORY", &directory)
+            .env("ASPEN_CONTEXT", "none")
             .env("BACKUP_KEEP", keep);
         service.env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()));
         let output = service.env("ASPEN_ADDR", cluster.nodes[0].http().to_string()).output().unwrap();
