@@ -276,7 +276,13 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
         Some(_) => by_key(joiner.wants_vote),
         None if dossier.has_open_ticket => by_ticket,
         None if !view.has_all_reports() => Verdict::Answer(Decision::Wait {
-            reason: "not all voters have reported their lists yet".to_owned(),
+            reason: format!(
+                "{}not all voters have reported their lists yet",
+                dossier
+                    .former
+                    .map(|id| format!("this machine was removed as node {id}, and "))
+                    .unwrap_or_default()
+            ),
             action: "if this lasts, run `aspen doctor` on a member".to_owned(),
         }),
         None => Verdict::Answer(Decision::NotDeclared(dossier.former)),
