@@ -136,7 +136,7 @@ impl<'c> ChangeRow<'c> {
             Self::Revision(at) | Self::End(at) => out.extend(at.encode()),
             Self::Put(row) => row.encode(out),
             Self::Author(bytes) | Self::Delete(bytes) | Self::Catalog(bytes) => {
-                blocks::push_bytes(out, bytes)
+                blocks::push_bytes(out, bytes);
             }
         }
     }
