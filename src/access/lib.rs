@@ -12,6 +12,7 @@ pub mod listener;
 pub mod log_throttle;
 pub mod notify_socket;
 pub mod open_files;
+pub mod peer_uid;
 pub mod tunneled;
 pub mod unix_socket;
 
@@ -229,6 +230,13 @@ pub fn generate_client_token() -> (String, Bytes) {
     let token = format!("{CLIENT_TOKEN_PREFIX}{}", HEXLOWER.encode(&rand::random::<[u8; 32]>()));
     let hash = token_hash(token.as_bytes());
     (token, hash)
+}
+
+/// Returns the hash that the cluster stores for `token`, or `None` if it is not in the format of
+/// [`generate_client_token`].
+pub fn hash_client_token(token: &str) -> Option<Bytes> {
+    let random = HEXLOWER.decode(token.strip_prefix(CLIENT_TOKEN_PREFIX)?.as_bytes()).ok()?;
+    (random.len() == 32).then(|| token_hash(token.as_bytes()))
 }
 
 pub fn looks_like_client_token(sent: &[u8]) -> bool {

@@ -34,7 +34,6 @@ mod idle;
 mod inflow;
 pub(crate) mod known_sources;
 pub(crate) mod listeners;
-pub(crate) mod peer_uid;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tls;
@@ -49,6 +48,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+pub(crate) use aspen_access::peer_uid;
 use aspen_model::limits;
 use axum::body::Body;
 use futures::future::BoxFuture;

@@ -1,8 +1,8 @@
 //! Finds out which Unix user of this machine is at the other end of a connection.
 //!
 //! The kernel's table of TCP sockets lists the owner of each socket. If a node requires no token, the owner
-//! of the client's socket decides whether the client may administer the node (ADR 0028). So one user must
-//! never be mistaken for another:
+//! of the client's socket decides whether the client may administer the node (ADR 0028). It also decides who
+//! may use the port of `aspen ui --serve`. So one user must never be mistaken for another:
 //!
 //! * If a process has closed its socket, the table shows root as the owner, and no inode. Such rows are
 //!   ignored.
@@ -38,17 +38,17 @@ const UNKNOWN_USER: u32 = 65_534;
 /// The Unix user who owns the client's end of a connection. For TCP, the user is looked up on first use and
 /// then cached.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SocketOwner {
-    pub(crate) user: Arc<OnceCell<u32>>,
-    pub(crate) ends: Option<Ends>,
+pub struct SocketOwner {
+    pub user: Arc<OnceCell<u32>>,
+    pub ends: Option<Ends>,
 }
 
 /// The addresses of both ends of an accepted TCP connection, and the inode of the node's own socket.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ends {
+pub struct Ends {
     own: (IpAddr, u16),
     own_inode: u64,
-    pub(crate) other: (IpAddr, u16),
+    pub other: (IpAddr, u16),
 }
 
 /// One row of the kernel's socket table: a connected TCP socket and the Unix user who owns it.
@@ -61,7 +61,7 @@ struct Socket {
 }
 
 impl SocketOwner {
-    pub(crate) fn of(stream: &TcpStream) -> io::Result<Self> {
+    pub fn of(stream: &TcpStream) -> io::Result<Self> {
         let ends = Ends {
             own: canonical(stream.local_addr()?),
             own_inode: rustix::fs::fstat(stream)?.st_ino,
@@ -72,17 +72,17 @@ impl SocketOwner {
 
     /// Gets the user at the other end of a Unix socket. The kernel recorded that user when the client
     /// connected, so no table is read.
-    pub(crate) fn of_unix(stream: &UnixStream) -> io::Result<Self> {
+    pub fn of_unix(stream: &UnixStream) -> io::Result<Self> {
         Ok(Self { user: Arc::new(stream.peer_cred()?.uid().into()), ends: None })
     }
 
     /// The user who runs this process.
-    pub(crate) fn this_process() -> Self {
+    pub fn this_process() -> Self {
         Self { user: Arc::new(rustix::process::geteuid().as_raw().into()), ends: None }
     }
 
     /// The address of this machine that the client has connected to.
-    pub(crate) fn local_addr(&self) -> Option<std::net::SocketAddr> {
+    pub fn local_addr(&self) -> Option<std::net::SocketAddr> {
         self.ends.map(|ends| ends.own.into())
     }
 
@@ -92,7 +92,7 @@ impl SocketOwner {
     ///
     /// If the kernel does not know the user, as for a caller on another machine, or if its socket table
     /// cannot be read.
-    pub(crate) async fn user(&self) -> io::Result<u32> {
+    pub async fn user(&self) -> io::Result<u32> {
         let look_up = async {
             let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;
             if !ends.other.0.is_loopback() && ends.other.0 != ends.own.0 {
@@ -106,8 +106,13 @@ impl SocketOwner {
 }
 
 /// Whether the Unix user with this ID may administer the node. Only root and the user who runs the node may.
-pub(crate) fn is_operator(user: u32) -> bool {
-    user == 0 || (user != UNKNOWN_USER && user == rustix::process::geteuid().as_raw())
+pub fn is_operator(user: u32) -> bool {
+    user == 0 || is_own_user(user)
+}
+
+/// Whether the Unix user with this ID runs this process.
+pub fn is_own_user(user: u32) -> bool {
+    user != UNKNOWN_USER && user == rustix::process::geteuid().as_raw()
 }
 
 impl Ends {
