@@ -35,11 +35,28 @@ pub(crate) fn denial(reason: &str) -> Option<&str> {
     reason.find(DENIED).map(|start| &reason[start..])
 }
 
-/// The first phrase that a reason contains decides its cause.
-const PHRASES: [(&str, Unreached); 8] = [
+/// Returns advice if `reason` says that the server's certificate has the right CA, but lacks the host or is
+/// not valid at this time.
+pub(crate) fn certificate_advice(reason: &str) -> Option<&'static str> {
+    if reason.contains("certificate not valid for name") {
+        return Some(
+            "use a host that the node's certificate has. With auto_tls, the node's setting allowed_hosts adds a host to its certificate",
+        );
+    }
+    let has_other_dates =
+        ["certificate expired", "certificate not valid yet"].iter().any(|phrase| reason.contains(phrase));
+    has_other_dates.then_some(
+        "check the clocks of this machine and of the node. If both are right, renew the node's certificate",
+    )
+}
+
+/// The first phrase that a reason contains decides its cause. A reason can list the failures of several
+/// addresses, so the phrases that show that a server has answered come first.
+const PHRASES: [(&str, Unreached); 9] = [
+    ("invalid peer certificate", Unreached::Certificate),
+    ("received fatal alert", Unreached::Other),
     ("Connection refused", Unreached::Refused),
     ("No such file or directory", Unreached::NoSocket),
-    ("invalid peer certificate", Unreached::Certificate),
     ("tcp connect error", Unreached::Absent),
     ("dns error", Unreached::Absent),
     ("timed out", Unreached::Absent),
@@ -73,6 +90,20 @@ mod tests {
     use super::*;
     use crate::request::with_causes;
 
+    #[test]
+    fn a_certificate_for_another_host_or_time_gets_its_own_advice() {
+        use rustls::CertificateError::{
+            ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer,
+        };
+        let time = rustls::pki_types::UnixTime::now();
+        let advice = |error| certificate_advice(&rustls::Error::InvalidCertificate(error).to_string());
+        let other_host = NotValidForNameContext { expected: "a".try_into().unwrap(), presented: Vec::new() };
+        assert!(advice(other_host).unwrap().contains("allowed_hosts"));
+        assert!(advice(ExpiredContext { time, not_after: time }).unwrap().contains("clocks"));
+        assert!(advice(NotValidYetContext { time, not_before: time }).unwrap().contains("clocks"));
+        assert_eq!(advice(UnknownIssuer), None);
+    }
+
     #[tokio::test]
     async fn phrases_match_the_errors_of_their_sources() {
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -86,7 +117,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let missing = tokio::net::UnixStream::connect(dir.path().join("socket")).await.unwrap_err();
         let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let alert = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired);
         for (reason, cause) in [
+            (format!("{untrusted}; {}", with_causes(&refused)), Unreached::Certificate),
+            (format!("{alert}; {CONNECT_TIMED_OUT}"), Unreached::Other),
             (with_causes(&refused), Unreached::Refused),
             (refused.to_string(), Unreached::Absent),
             (with_causes(&unresolved), Unreached::Absent),

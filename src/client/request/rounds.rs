@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use super::{Call, Deadline, Http, Needs, Pool, Repeat, RetryBudget};
 use crate::codes::REMOVED;
 use crate::retry::{Again, Attempt, RetryDecision, RetryOutlook, judge_membership, judge_stream};
+use crate::unreached::{CONNECT_TIMED_OUT, Unreached};
 use crate::{Address, ClientError, Effect};
 
 /// Pause after the first round over all addresses. It doubles with each round, up to `BACKOFF_MAX_MS`.
@@ -71,7 +72,6 @@ struct Progress {
     /// The last error from reaching a node of another cluster. Later errors do not replace it if one of the
     /// two clusters was created from the other by a disaster recovery, because that explains the outage.
     last_mismatch: Option<ClientError>,
-    last_reason: String,
     /// Each address at which an attempt got no answer from a node, with the reason. The latest failure comes
     /// last.
     unanswered: Vec<(Address, String)>,
@@ -79,11 +79,12 @@ struct Progress {
 
 impl Progress {
     /// Records a failed attempt, and returns the leader's address if the response named one.
-    fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
+    fn note(&mut self, call: &Call, address: &Address, again: Again) -> Option<Address> {
         self.outlook = self.outlook.max(again.outlook());
         self.unsure |= again.unsure || again.error.as_ref().is_some_and(ClientError::is_applied);
         self.has_member_answered |= again.is_from_member();
-        self.last_reason = again.reason;
+        // The deadline may have cut this attempt short, in which case an earlier one says more.
+        let is_cut_short = again.reason == CONNECT_TIMED_OUT && call.deadline.has_passed();
         // Store errors from nodes separately from failures to get any answer. A node's error is more useful,
         // so a later timeout must not overwrite it.
         match again.error {
@@ -95,9 +96,10 @@ impl Progress {
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
+            None if is_cut_short && self.unanswered.iter().any(|(earlier, _)| earlier == address) => {}
             None => {
                 self.unanswered.retain(|(earlier, _)| earlier != address);
-                self.unanswered.push((address.clone(), self.last_reason.clone()));
+                self.unanswered.push((address.clone(), again.reason));
             }
         }
         again.leader
@@ -127,17 +129,32 @@ impl Progress {
     }
 
     /// If one member has refused the client and another gave no answer, makes the call fail as unreachable,
-    /// with a reason that names both failures. The refusal may come from a member that has lost its data and
-    /// no longer knows this client. The unresponsive member might have accepted the request.
-    fn doubt_refusal(&mut self) {
-        let Some(refusal @ ClientError::Refused { address, .. }) = &self.last_refusal else { return };
-        if refusal.is_unavailable() {
-            return;
+    /// and returns the refusal for the error's reason. The refusal may come from a member that has lost its
+    /// data and no longer knows this client. The unresponsive member might have accepted the request.
+    fn doubt_refusal(&mut self) -> Option<String> {
+        let Some(refusal @ ClientError::Refused { address, .. }) = &self.last_refusal else { return None };
+        if refusal.is_unavailable() || self.unanswered.iter().all(|(other, _)| other == address) {
+            return None;
         }
-        let Some((_, reason)) = self.unanswered.iter().rfind(|(other, _)| other != address) else { return };
-        self.last_reason = format!("{reason}; {address} refused the request: {refusal}");
+        let doubted = format!("; {address} refused the request: {refusal}");
         self.tried.retain(|other| other != address);
+        self.unanswered.retain(|(other, _)| other != address);
         self.last_refusal = None;
+        Some(doubted)
+    }
+
+    /// Returns each distinct reason why an address gave no answer, with the list of those addresses. A server
+    /// that has failed the TLS handshake says more than a silent one, so its reason comes first.
+    fn reasons(&self) -> Vec<(&str, String)> {
+        let mut reasons: Vec<(&str, String)> = Vec::new();
+        for (address, reason) in &self.unanswered {
+            match reasons.iter_mut().find(|(listed, _)| *listed == reason.as_str()) {
+                Some((_, addresses)) => addresses.push_str(&format!(", {address}")),
+                None => reasons.push((reason.as_str(), address.to_string())),
+            }
+        }
+        reasons.sort_by_key(|(reason, _)| !Unreached::of(reason).may_be_tls());
+        reasons
     }
 
     fn error(&mut self, call: &Call) -> ClientError {
@@ -147,8 +164,15 @@ impl Progress {
             // a member that the recovery stopped, or a proxy.
             self.last_refusal = None;
         }
-        self.doubt_refusal();
-        let elsewhere = self.unanswered.last().map(|(address, reason)| format!("{address}: {reason}"));
+        let doubted = self.doubt_refusal().unwrap_or_default();
+        let reasons = self.reasons();
+        let each: Vec<_> =
+            reasons.iter().map(|(reason, addresses)| format!("{addresses}: {reason}")).collect();
+        let elsewhere = (!each.is_empty()).then(|| each.join("; "));
+        let reason = match &reasons[..] {
+            [(only, _)] => format!("{only}{doubted}"),
+            _ => format!("{}{doubted}", each.join("; ")),
+        };
         let refusal = self.last_refusal.take();
         let reported =
             refusal.or_else(|| Some(self.last_mismatch.take()?.with_failure_elsewhere(&elsewhere)));
@@ -156,7 +180,7 @@ impl Progress {
         let mut error = reported.unwrap_or_else(|| ClientError::Unreachable {
             tried: self.tried.clone(),
             waited_ms,
-            reason: self.last_reason.clone(),
+            reason,
             outcome_unknown: None,
         });
         let in_all = KvError::OutcomeUnknown { waited_ms };
@@ -338,7 +362,9 @@ impl Http {
             }
             let give_up = again.unsure && call.repeat == Repeat::Never;
             worth_retrying.extend((again.outlook() == RetryOutlook::Fair).then(|| address.clone()));
-            if let Some(leader) = progress.note(&address, again).filter(|leader| !asked.contains(leader)) {
+            if let Some(leader) =
+                progress.note(call, &address, again).filter(|leader| !asked.contains(leader))
+            {
                 queue.retain(|queued| *queued != leader);
                 queue.push_front(leader);
             }
