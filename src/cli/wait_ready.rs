@@ -1,14 +1,16 @@
 //! `aspen wait-ready`: polls a node until it is ready.
 //!
 //! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Other nodes,
-//! and nodes whose address the user gives, are polled at `/readyz`.
+//! and nodes whose address the user gives, are polled at `/readyz`. Other commands ask that socket too, if they
+//! find the node's client port closed.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aspen_client::tls::Connector;
-use aspen_client::{Address, AnyConnector, KvClient};
+use aspen_client::unreached::Unreached;
+use aspen_client::{Address, AnyConnector, ClientError, KvClient};
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
@@ -39,6 +41,9 @@ const POLL_TIMEOUT_MS: u64 = 10_000;
 /// Timeout of the health request that asks a node why it is not ready, after `/readyz` has failed. It can be
 /// short, because the node answers from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
+
+/// How long a failed command waits for the readiness socket. A node without a client port answers from memory.
+const EXPLAIN_TIMEOUT_MS: u64 = 2_000;
 
 /// Maximum size of the response that is read from the readiness socket. It is enough, because the reason why
 /// a node is not ready contains at most one message per member.
@@ -91,15 +96,46 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
+/// If a command has failed because the unit's node has not opened its client port, returns an error that says
+/// what the node waits for.
+pub(super) async fn explain(error: CliError) -> CliError {
+    if !is_from_closed_port_of_unit(&error) {
+        return error;
+    }
+    match timeout(Duration::from_millis(EXPLAIN_TIMEOUT_MS), read_reason(Path::new(UNIT_SOCKET))).await {
+        Ok(Ok(Some(reason))) => CliError::NodeWaits { reason, source: Box::new(error) },
+        _ => error,
+    }
+}
+
+fn is_from_closed_port_of_unit(error: &CliError) -> bool {
+    let CliError::Client(ClientError::Unreachable { tried, reason, outcome_unknown: None, .. }) = error
+    else {
+        return false;
+    };
+    let is_own = |node: &LocalNode, address: &Address| {
+        node.listens_at(address)
+            || *address == node.certified_address()
+            || node.socket_instead_of_port().as_ref() == Some(address)
+    };
+    matches!(Unreached::of(reason), Unreached::Refused | Unreached::NoSocket)
+        && LocalNode::is_of_unit()
+        && LocalNode::find().is_ok_and(|node| tried.iter().any(|address| is_own(&node, address)))
+}
+
 async fn ask_socket(path: &Path) -> Result<(), String> {
     let failed = |error: io::Error| format!("it does not answer on {}: {error}", path.display());
-    let stream = UnixStream::connect(path).await.map_err(failed)?;
+    read_reason(path).await.map_err(failed)?.map_or(Ok(()), Err)
+}
+
+/// Asks the readiness socket why the node is not ready. Returns `None` if it is ready.
+async fn read_reason(path: &Path) -> io::Result<Option<String>> {
     let mut answer = String::new();
-    stream.take(ANSWER_MAX_BYTES).read_to_string(&mut answer).await.map_err(failed)?;
+    UnixStream::connect(path).await?.take(ANSWER_MAX_BYTES).read_to_string(&mut answer).await?;
     match answer.trim_end() {
-        "ready" => Ok(()),
-        "" => Err(failed(io::ErrorKind::UnexpectedEof.into())),
-        reason => Err(reason.to_owned()),
+        "ready" => Ok(None),
+        "" => Err(io::ErrorKind::UnexpectedEof.into()),
+        reason => Ok(Some(reason.to_owned())),
     }
 }
 

@@ -49,6 +49,12 @@ impl CliError {
                 error.code(),
                 "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",
             ),
+            Self::NodeWaits { source, .. } => {
+                let action =
+                    "follow the node with `journalctl -fu aspen`, or wait for it with `aspen wait-ready`";
+                return ErrorBody { message: self.to_string(), action: action.to_owned(), ..source.body() };
+            }
+            Self::ConsolePort(_) => ("bad_listen", "check that the loopback interface is up"),
             Self::NotReady { .. } => {
                 ("not_ready", "check the node with `systemctl status aspen` and `journalctl -u aspen`")
             }
@@ -62,6 +68,8 @@ impl CliError {
             ),
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
             Self::Connect(error) => error.code_and_action(),
+            Self::Context(error) => error.code_and_action(),
+            Self::Rotate(error) => return error.body(),
             Self::Backup(error) => return error.body(),
             Self::NoPassword(error) => ("bad_input", error.action()),
             Self::Edit(error) => error.code_and_action(),
@@ -188,7 +196,7 @@ impl CliError {
                 ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
             }
             Self::UndoOfEmptyPrefix => ("empty_prefix", "name a prefix, or omit it to undo all keys"),
-            Self::NothingToUndo { .. } => ("no_such_key", "find the revision with `aspen history`"),
+            Self::Undo(error) => return error.body(),
             Self::CannotUndo { action, source, .. } => {
                 let action = (*action).to_owned();
                 return ErrorBody { message: self.to_string(), action, ..source.body() };
@@ -197,11 +205,6 @@ impl CliError {
                 "bad_backup",
                 "pass a chain of this cluster, or copy keys from that one with `aspen restore DIRECTORY --prefix PREFIX --rev REVISION`",
             ),
-            Self::ChangedSince { .. } => (
-                "changed_since",
-                "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients",
-            ),
-            Self::ChangedMeanwhile { .. } => ("changed_meanwhile", "see `aspen history` for those keys"),
             Self::Drift { .. } => (
                 "drift",
                 "import the file with --replace, or export the prefix again. An import changes no key that has a lease",

@@ -66,6 +66,7 @@ impl CliError {
             Self::Client(ClientError::Form(_) | ClientError::Invalid(_)) => Exit::Usage,
             Self::Client(_) => Exit::Refused,
             Self::Connect(error) => error.exit(),
+            Self::Rotate(error) => error.exit(),
             Self::Backup(error) => match error.cause() {
                 Cause::Input => Exit::Usage,
                 Cause::Outage => Exit::Unavailable,
@@ -78,14 +79,11 @@ impl CliError {
             Self::KeyExists { .. } | Self::LockHeld { .. } | Self::Edit(EditError::Conflict { .. }) => {
                 Exit::NotFound
             }
-            Self::NothingToUndo { .. } | Self::Drift { .. } | Self::AfterFailedComparison(_) => {
-                Exit::NotFound
-            }
-            Self::ChangedSince { .. } | Self::ChangedMeanwhile { .. } => Exit::NotFound,
+            Self::Undo(_) | Self::Drift { .. } | Self::AfterFailedComparison(_) => Exit::NotFound,
             Self::Unsaved { source, .. } | Self::CannotUndo { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } | Self::TicketAsToken { source, .. } => source.exit(),
-            Self::NoNodeToInit(source) => source.exit(),
+            Self::NoNodeToInit(source) | Self::NodeWaits { source, .. } => source.exit(),
             Self::WritesInterrupted | Self::RequestInterrupted => Exit::OutcomeUnknown,
             Self::AfterApplied(_) | Self::LeaseGone { .. } => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::SuspendedTooLong { .. } | Self::OldStore { .. } => Exit::Unavailable,

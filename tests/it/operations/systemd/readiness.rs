@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::node::Node;
 use crate::support::programs;
 use crate::support::tunnel::aspen;
-use crate::support::wait_until;
+use crate::support::{skipped, wait_until};
 
 fn in_unit(node: Node, dir: &Path) -> Node {
     let dir = dir.to_str().unwrap();
@@ -113,6 +113,43 @@ fn a_lone_first_machine_names_whom_it_waits_for_and_survives_any_reload() {
     });
     node.signal("INT");
     assert!(node.wait_for_end().success());
+}
+
+#[test]
+fn commands_that_find_the_port_closed_say_what_the_node_waits_for() {
+    if !Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ran| ran.status.success()) {
+        return skipped("commands_that_find_the_port_closed", "no mount namespace can be made");
+    }
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let [run, etc] = ["run/aspen", "etc/aspen"].map(|name| dir.join(name));
+    [&run, &etc].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
+    let [port, elsewhere] = [(); 2].map(|()| crate::support::node::free_tcp_port());
+    fs::write(etc.join("aspen.toml"), format!("http_addr = '{port}'")).unwrap();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (own, other) = (crate::support::node::free_udp_port(), silent.local_addr().unwrap());
+    let (hosts, secret) = (format!("{own},{other}"), secret(dir, &"s".repeat(32)));
+    let flags = ["--initial-cluster", &hosts, "--cluster-secret-file", &secret];
+    let mut node = in_unit(Node::new(1, dir, &flags).without_id().at_iroh_addr(own).at_http_addr(port), &run);
+    node.spawn();
+    await_output(&run, BY_SOCKET, 3, &other.to_string());
+    let error_of = |arguments: &str| {
+        // Only the command sees these directories as /run and /etc.
+        let script = r#"mount --bind run /run && mount --bind etc /etc && exec "$0" --timeout 200ms "$@""#;
+        let mut command = Command::new("unshare");
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).current_dir(dir);
+        command.args(["--mount", "sh", "-c", script, programs::ASPEN]).args(arguments.split(' '));
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    for arguments in ["doctor", "status", "get a", &format!("--addr {port} status")] {
+        wait_until(arguments, || error_of(arguments).contains(&other.to_string()));
+    }
+    assert!(error_of("--json doctor").contains("unreachable_cluster"), "scripts get the same code");
+    assert!(!error_of(&format!("--addr {elsewhere} status")).contains("does not serve clients yet"));
+    node.kill();
+    assert!(error_of("doctor").contains("Connection refused"));
 }
 
 #[test]
