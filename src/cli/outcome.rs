@@ -93,7 +93,11 @@ impl Writing {
             Command::Edit { .. } | Command::Import(_) | Command::Restore(_) | Command::Undo(_) => {
                 Self::InSteps
             }
-            Command::Backup(_) | Command::Bench(_) | Command::Elect(_) | Command::Lock(_) => Self::Incidental,
+            Command::Backup(_)
+            | Command::Bench(_)
+            | Command::Elect(_)
+            | Command::Lock(_)
+            | Command::Ui(_) => Self::Incidental,
             Command::Lease(LeaseCommand::Grant { .. })
             | Command::Node(
                 NodeCommand::Snapshot { .. }
@@ -101,6 +105,7 @@ impl Writing {
                 | NodeCommand::Elect { .. }
                 | NodeCommand::LogFilter { .. },
             ) => Self::Uncounted,
+            Command::Client(ClientCommand::Rotate { .. }) => Self::InSteps,
             _ => Self::Once,
         }
     }

@@ -1,6 +1,10 @@
-//! `aspen ui`: finds a member that answers, and opens its web console in a browser.
+//! `aspen ui`: opens the web console in a browser, at a member that answers or at a local port ([`proxy`]).
 //!
-//! Only the URL is passed to the browser, and no credentials. The console itself asks the user for the token.
+//! Only the URL is passed to the browser, and no credentials, because every user of the machine can read the
+//! browser's arguments.
+
+mod admission;
+mod proxy;
 
 use std::env;
 use std::io;
@@ -12,10 +16,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::process::Command;
 
+use self::proxy::Proxy;
 use super::args::{Globals, UiArgs};
 use super::client_of;
 use super::error::{CliError, Exit};
+use super::hints::Reach;
 use super::output::Terminal;
+use super::signals::Interrupts;
 
 /// How long to watch a launched browser for an early failure. If it is still running after this time, it
 /// counts as started. A browser that finds no display exits sooner.
@@ -27,19 +34,57 @@ pub(super) async fn run(
     globals: &Globals,
     args: UiArgs,
 ) -> Result<Exit, CliError> {
-    let url = format!("{}/", find_member(client, globals).await?);
-    if globals.json {
-        terminal.json(&serde_json::json!({ "url": url }))?;
-        return Ok(Exit::Done);
+    if args.serve {
+        return Box::pin(serve(client, terminal, globals, &args)).await;
     }
-    terminal.line(&url)?;
+    let member = find_member(client, globals).await?;
+    show(terminal, &format!("{member}/"), &args).await?;
+    let has_private_ca = globals.ca_cert.is_some() || globals.trusted_secrets().is_some();
+    if member.has_tls() && has_private_ca && !globals.json {
+        terminal.note(&Reach::of(globals).complete(
+            "if the browser does not trust this cluster's CA, leave it so, and run `aspen ui --serve`",
+        ));
+    }
+    Ok(Exit::Done)
+}
+
+async fn serve(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    globals: &Globals,
+    args: &UiArgs,
+) -> Result<Exit, CliError> {
+    // Report a wrong address, CA or token here, where it can be corrected. Without credentials a refusal is
+    // expected, and the console asks for them.
+    let has_credentials = client.log_in().await?.is_some();
+    match client.health().await {
+        Err(ClientError::Refused { .. }) if !has_credentials => {}
+        answer => drop(answer?),
+    }
+    let (proxy, listener) = Proxy::open(client.clone(), Reach::of(globals)).map_err(CliError::ConsolePort)?;
+    let mut interrupts = Interrupts::new()?;
+    show(terminal, &proxy.url(), args).await?;
+    if !globals.json {
+        terminal.note("serving the console to this Unix user only; press Ctrl-C to stop");
+    }
+    tokio::select! {
+        () = proxy.serve(listener) => {}
+        () = interrupts.next() => {}
+    }
+    Ok(Exit::Done)
+}
+
+/// Prints the URL, and opens it in a browser unless the flags forbid that.
+async fn show(terminal: &mut Terminal<'_>, url: &str, args: &UiArgs) -> Result<(), CliError> {
+    terminal.result(&serde_json::json!({ "url": url }), url)?;
     terminal.flush()?;
     if !args.no_open
-        && let Err(reason) = open(&url).await
+        && !terminal.is_json()
+        && let Err(reason) = open(url).await
     {
         terminal.note(&format!("{reason}; open the URL in a browser"));
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Queries all configured addresses concurrently, and returns the address of the first healthy member. If

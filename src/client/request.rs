@@ -9,6 +9,7 @@
 mod abandoned;
 mod bearer;
 mod connections;
+mod relay;
 mod rounds;
 
 use std::borrow::Cow;
@@ -296,7 +297,7 @@ impl Http {
             let response = pool.request(request).await.map_err(|error| failure(&error))?;
             let mismatch = self.cluster.check_response(response.headers()).filter(|_| !call.of_any_cluster);
             if call.is_stream && mismatch.is_none() && response.status().is_success() {
-                return Ok(Attempt::Opened(response.into_body()));
+                return Ok(Attempt::Opened(Box::new(response)));
             }
             read_body(response, mismatch, on_data).await
         };

@@ -5,8 +5,8 @@
 
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
-use hyper::StatusCode;
 use hyper::body::Incoming;
+use hyper::{Response, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::address::hinted;
@@ -24,8 +24,8 @@ pub(super) enum Attempt {
     Answered { status: StatusCode, body: Bytes },
     /// A node of another cluster answered.
     OtherCluster { mismatch: ClusterMismatch, status: StatusCode, body: Bytes },
-    /// A node has accepted a streaming request. Holds the unread response body.
-    Opened(Incoming),
+    /// A node has accepted a streaming request. Holds the response, whose body is unread.
+    Opened(Box<Response<Incoming>>),
     /// No node received the request.
     NotSent { reason: String },
     /// The request may have been sent, but no complete response came back.
@@ -159,8 +159,8 @@ pub(super) fn judge_stream(
     address: &Address,
     attempt: Attempt,
 ) -> RetryDecision<(Address, Incoming)> {
-    if let Attempt::Opened(body) = attempt {
-        return RetryDecision::Done((address.clone(), body));
+    if let Attempt::Opened(response) = attempt {
+        return RetryDecision::Done((address.clone(), response.into_body()));
     }
     match judge::<IgnoredAny>(None, address, attempt) {
         RetryDecision::Done(_) => unreachable!("a success opens the stream"),

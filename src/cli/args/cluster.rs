@@ -15,6 +15,9 @@ pub struct UiArgs {
     /// Print the URL without opening a browser; implied by --json
     #[arg(long)]
     pub no_open: bool,
+    /// Serve the console on this computer until Ctrl-C, with the CA and the login of this command
+    #[arg(long)]
+    pub serve: bool,
 }
 
 /// The commands of `aspen upgrade`.

@@ -47,7 +47,7 @@ impl Http {
         }
     }
 
-    async fn as_user<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(super) async fn as_user<T, F: Future<Output = Result<T, ClientError>>>(
         self: &Arc<Self>,
         login: &Login,
         call: &Call,

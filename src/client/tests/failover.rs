@@ -163,3 +163,35 @@ async fn refused_token_is_not_hidden_by_an_attempt_without_an_answer() {
     let error = client.get("a").await.unwrap_err();
     assert!(error.to_string().contains("the token is unknown"), "{error}");
 }
+
+async fn relay(client: &KvClient, path: &'static str) -> Result<StatusCode, ClientError> {
+    let target = hyper::http::uri::PathAndQuery::from_static(path);
+    Ok(client.relay(Method::POST, &target, None, Bytes::from("{}")).await?.status())
+}
+
+#[tokio::test]
+async fn relayed_write_is_sent_again_only_if_it_had_no_effect() {
+    for path in ["/write", "/clients", "/v3/auth/user/add", "/of-a-later-release"] {
+        let unknown = refused(504, &KvError::OutcomeUnknown { waited_ms: 5_000 });
+        for act in [Act::HangUp, unknown, Act::Answer(502, json!("from a proxy"))] {
+            let node = FakeNode::start([act, written(3)]).await;
+            let error = relay(&client(&[dead().await, node.address]), path).await.unwrap_err();
+            assert!(error.is_outcome_unknown(), "{path}: {error}");
+            assert_eq!(node.requests().len(), 1, "{path}: {error}");
+        }
+        let node = FakeNode::start([refused(503, &no_quorum()), written(3)]).await;
+        assert_eq!(relay(&client(&[node.address]), path).await.unwrap(), StatusCode::OK);
+    }
+}
+
+#[tokio::test]
+async fn relayed_read_is_sent_again_and_a_refusal_keeps_its_status() {
+    let node = FakeNode::start([Act::HangUp, Act::Answer(200, at_revision(7))]).await;
+    assert_eq!(relay(&client(&[node.address]), "/read").await.unwrap(), StatusCode::OK);
+    let of_aspen = json!({"error": ErrorBody::new("compacted", "it is gone", "read a later revision")});
+    let of_gateway = json!({"error": "etcdserver: no leader", "code": 14});
+    for (status, body) in [(410, of_aspen), (503, of_gateway)] {
+        let node = FakeNode::start([Act::Answer(status, body)]).await;
+        assert_eq!(relay(&client(&[node.address]), "/read").await.unwrap().as_u16(), status);
+    }
+}

@@ -2,6 +2,8 @@
 //! client token. It opens a new connection for each request, so it verifies every certificate that a member
 //! presents.
 
+mod console;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -215,6 +217,27 @@ fn no_write_fails_in_the_three_rounds_of_a_new_secret() {
 }
 
 #[test]
+fn a_silent_member_does_not_hide_that_the_others_have_another_ca() {
+    let cluster = Cluster::new();
+    write_secret(&cluster.dir.path().join("ca.pem"), &derived(NEW).ca_pem());
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let [silent, one, other] =
+        [listener.local_addr().unwrap(), cluster.nodes[0].http(), cluster.nodes[1].http()];
+    for (addresses, command) in
+        [([one, other, silent], &["status"][..]), ([silent, one, other], &["get", "a"])]
+    {
+        let mut aspen = programs::aspen_at(addresses.map(|addr| format!("https://{addr}")).join(","));
+        let output =
+            aspen.current_dir(cluster.dir.path()).arg("--ca-cert=ca.pem").args(command).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        let timeout = format!("https://{silent}: the connection attempt timed out");
+        for part in ["invalid peer certificate", &timeout, "their CA is trusted"] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_wiped_machine_that_is_one_round_behind_returns() {
     let mut cluster = Cluster::new();
     write_secret(&cluster.dir.path().join("ca.pem"), &derived(&format!("{OLD}\n{NEW}")).ca_pem());
@@ -226,7 +249,7 @@ fn a_wiped_machine_that_is_one_round_behind_returns() {
 }
 
 #[test]
-fn with_declared_keys_the_certificate_names_the_own_entry_and_the_secret_admits_no_node() {
+fn with_declared_keys_the_certificate_names_every_entry_and_the_secret_admits_no_node() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("aspen.toml");
     let mut settings = "bootstrap = 'static'\n".to_owned();
@@ -241,7 +264,7 @@ fn with_declared_keys_the_certificate_names_the_own_entry_and_the_secret_admits_
     fs::write(config, settings).unwrap();
     let cluster = Cluster::start(dir, nodes);
     let first = &cluster.nodes[0];
-    for (entry, code) in [("127.0.1.1:1", Some(0)), ("127.0.1.2:1", UNTRUSTED)] {
+    for (entry, code) in [("127.0.1.1:1", Some(0)), ("127.0.1.2:1", Some(0)), ("127.0.1.4:1", UNTRUSTED)] {
         let mut curl = put(cluster.dir.path(), entry.parse().unwrap(), &cluster.token);
         assert_eq!(exit_code(curl.args(["--connect-to", &format!("::{}", first.http())])), code, "{entry}");
     }
