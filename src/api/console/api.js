@@ -1,4 +1,6 @@
-// Calls the node that served the page. The token travels in a header, never in a URL or a cookie.
+// Calls the node or the `aspen ui --serve` that served the page. The token travels in a header, never in a URL or a cookie.
+
+import { decode } from "./bytes.js";
 
 /** A node answers every request within 35 s. */
 const REQUEST_TIMEOUT_MS = 40_000;
@@ -13,6 +15,13 @@ export const token = {
   keep: (storage, secret) => storage.setItem(TOKEN_ITEM, secret),
   forget: () => [sessionStorage, localStorage].forEach((storage) => storage.removeItem(TOKEN_ITEM)),
 };
+
+/** Once `aspen ui --serve` has answered, `command` is how its user reaches the cluster, such as `aspen --context home`. */
+export const proxy = { command: null };
+
+const unresponsive = () => (proxy.command
+  ? { message: "the command that serves this page is not responding", action: `run \`${proxy.command} ui --serve\` again` }
+  : { message: "the node is not responding", action: "check that it is running, or open the console of another member" });
 
 /** An error of Aspen's API or of etcd's gateway. The status is 0 if no answer came. */
 export class ApiError extends Error {
@@ -39,10 +48,8 @@ export async function request(path, options = {}) {
   const headers = new Headers(body && { "content-type": "application/json" });
   if (secret) headers.set("authorization", `Bearer ${secret}`);
   const sent = fetch(`.${path}`, { method, headers, signal, body: body && stringify(body), cache: "no-store" });
-  const response = await sent.catch(() => {
-    const action = "check that it is running, or open the console of another member";
-    throw new ApiError(0, { message: "the node is not responding", action });
-  });
+  const response = await sent.catch(() => Promise.reject(new ApiError(0, unresponsive())));
+  proxy.command ||= decode(response.headers.get("aspen-command") ?? "");
   if (response.ok) return response;
   const error = new ApiError(response.status, await response.json().catch(() => ({})));
   if (error.status === 401 && secret === token.get()) dispatchEvent(new CustomEvent("unauthorized", { detail: error }));

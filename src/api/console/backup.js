@@ -8,10 +8,10 @@ import { aspenCommand, card, cardTitle, code, copyable, figureCards, heading, mu
 /** A node begins to answer within 35 s. */
 const SILENCE_MS = 40_000;
 
-const BROKEN = {
+const broken = () => ({
   message: "the download was interrupted, and no file was saved",
   action: `try again, or run \`${aspenCommand("backup backup.aspen")}\``,
-};
+});
 
 const age = (backups, ms) => (ms ? h("span", { title: dateTime(ms) }, `${duration((backups.now_ms - ms) / 1000)} ago`) : "–");
 
@@ -37,7 +37,7 @@ export function backupPage({ signal, onCluster }) {
       update(status, notice("good", "The backup is complete.", code(name), ` (${size(file.size)})`));
       update(commands, nextSteps(name));
     } catch (error) {
-      update(status, problem(error instanceof ApiError ? error : BROKEN));
+      update(status, problem(error instanceof ApiError ? error : broken()));
     }
     target.disabled = false;
   }

@@ -1,14 +1,19 @@
 // The versions of a key, newest first. A version is found by reading just before the revision of its successor.
 
-import { preview } from "./bytes.js";
+import { escaped, fromText, preview } from "./bytes.js";
 import { h, update } from "./dom.js";
-import { count, dateTime, size } from "./format.js";
+import { count, dateTime, size, words } from "./format.js";
 import { compareVersions } from "./key-compare.js";
-import { readDeleted, readKey, timeOf } from "./store.js";
+import { authorOf, readDeleted, readKey, timeOf } from "./store.js";
 import { badge, button, cardTitle, code, muted, problem, rowButton } from "./widgets.js";
 
-/** Versions that are loaded at a time. Each takes two requests. */
+/** Versions that are loaded at a time. Each takes three requests. */
 const STEP_COUNT = 10;
+
+const AUTHORS = { anonymous: "an anonymous client", node_token: "the node's token", hidden: "someone else", restore: "a restore" };
+
+/** A user's name can have any characters, so it is escaped like a key. */
+const authorName = ({ kind, name }) => (name ? `${words(kind)} ${escaped(fromText(name))}` : (AUTHORS[kind] ?? words(kind)));
 
 /** `onLoad` gets the value of a version that the person wants in the editor, and `onRestore` a version to put back. */
 export function keyHistory(key, signal, { onLoad, onRestore }) {
@@ -19,16 +24,18 @@ export function keyHistory(key, signal, { onLoad, onRestore }) {
   let failure = null;
   // Undefined for an absent key.
   let current;
-  // The times of the versions. One request runs at a time, however fast the key changes.
-  const times = new WeakMap();
-  let isDating = false;
+  // The time and the author of each version. One version is looked up at a time, however fast the key changes.
+  const origins = new WeakMap();
+  let isLookingUp = false;
 
-  async function dateNextVersion() {
-    const undated = versions.find((kv) => !times.has(kv));
-    if (isDating || !undated || signal.aborted) return;
-    isDating = true;
-    times.set(undated, await timeOf(undated.mod_revision).catch(() => undefined));
-    isDating = false;
+  async function lookUpNextVersion() {
+    const next = versions.find((kv) => !origins.has(kv));
+    if (isLookingUp || !next || signal.aborted) return;
+    isLookingUp = true;
+    // A cluster below version 6 refuses the request for authors.
+    const [ms, author] = await Promise.all([timeOf, authorOf].map((lookUp) => lookUp(next.mod_revision).catch(() => undefined)));
+    origins.set(next, { ms, author });
+    isLookingUp = false;
     draw();
   }
 
@@ -87,17 +94,18 @@ export function keyHistory(key, signal, { onLoad, onRestore }) {
   }
 
   function draw() {
-    dateNextVersion();
-    const entry = ({ version, mod_revision, value, lease }, ms) => h("li", {},
+    lookUpNextVersion();
+    const entry = ({ version, mod_revision, value, lease }, { ms, author } = {}) => h("li", {},
       badge(`v${version}`),
       h("div", {}, code(preview(value)),
-        h("small", {}, muted(ms && `${dateTime(ms)} · `, `${size(value.length)} · rev. ${count(mod_revision)}`))),
+        h("small", {}, muted(ms && `${dateTime(ms)} · `, `${size(value.length)} · rev. ${count(mod_revision)}`,
+          author && ` · by ${authorName(author)}`))),
       mod_revision !== current?.mod_revision &&
         rowButton("Restore", `version ${version}`, () => onRestore({ mod_revision, value, lease })),
       rowButton("Load", `version ${version}`, () => onLoad(value)));
     const isCompacted = failure?.code === "compacted";
     const compare = versions.length > 1 && button("Compare versions", () => compareVersions(versions), { class: "quiet" });
-    update(view, cardTitle("History", compare), h("ul", { class: "events" }, versions.map((kv) => entry(kv, times.get(kv)))),
+    update(view, cardTitle("History", compare), h("ul", { class: "events" }, versions.map((kv) => entry(kv, origins.get(kv)))),
       failure && !isCompacted && problem(failure),
       versions.at(-1).version > 1 &&
         h("footer", {}, isCompacted ? muted("Older versions were compacted.") : button("Show older versions", showMore)));

@@ -152,12 +152,18 @@ export class KeyList {
       h("div", {}, this.#error?.status > 0 && problem(this.#error)),
       entries.length ? h("ul", { class: "keys" }, entries.map((entry) => this.#entry(entry))) : empty("There are no keys here."),
       pager(
-        `Page ${count(starts.length)} · ${folders ? `${plural(folders, "folder")}, ` : ""}${plural(entries.length - folders, "key")}`,
+        `Page ${count(starts.length)} · ${contents(folders, entries.length - folders)}`,
         starts.length > 1 && (() => this.#turnTo(starts.slice(0, -1))),
         end !== null && (() => this.#turnTo([...starts, end])),
       ),
     ];
   }
+}
+
+/** The keys inside the folders are not counted, because that would read them all. */
+function contents(folders, keys) {
+  if (!folders) return plural(keys, "key");
+  return plural(folders, "folder") + (keys ? `, and ${plural(keys, "key")} at this level` : "");
 }
 
 const feedEntry = (change) =>

@@ -18,7 +18,7 @@ const LEASES_MAX_COUNT = 100;
 const QUEUES_MAX_COUNT = 30;
 const SHOWN_PLACES_MAX_COUNT = 10;
 
-const NONE_FOUND = `No locks or elections found. To take a lock, run \`${aspenCommand("lock demo -- sleep 60")}\`.`;
+const noneFound = () => `No locks or elections found. To take a lock, run \`${aspenCommand("lock demo -- sleep 60")}\`.`;
 
 const isQueued = ({ key, lease }) => lease !== 0n && key.endsWith(`/${leaseId(lease)}`);
 const queueName = ({ key }) => key.slice(0, key.lastIndexOf("/"));
@@ -48,7 +48,7 @@ export function locksPage({ signal }) {
     return [
       isPartial && notice("warn", "This list may be incomplete.", "Enter a longer prefix to search fewer keys."),
       queues.filter(({ places }) => places.length).map((queue) => queueCard(queue, refresh)),
-      !names.length && card(empty(prose(NONE_FOUND))),
+      !names.length && card(empty(prose(noneFound()))),
     ];
   });
   const search = searchBox("Prefix", "", (text) => {

@@ -106,7 +106,7 @@ function signOut() {
 
 addEventListener("unauthorized", ({ detail }) => {
   if (visit.signal.aborted) return;
-  showSignIn(token.get() && detail);
+  showSignIn(detail);
   token.forget();
 });
 

@@ -1,6 +1,6 @@
 // Asks for a token, or exchanges a user's password for one. The password is not kept.
 
-import { get, post, token } from "./api.js";
+import { get, post, proxy, token } from "./api.js";
 import { form } from "./dialogs.js";
 import { h } from "./dom.js";
 import { sentence } from "./format.js";
@@ -18,7 +18,7 @@ async function checked(secret) {
 const tokenFields = () => [
   field("Token", "secret", {
     type: "password",
-    hint: prose("Paste the content of the node's `http_token_file`, or a client token."),
+    hint: prose("Paste a client's token, or the node's own. To get one, run `sudo aspen client add NAME --role root --token` on a member."),
   }),
 ];
 
@@ -27,13 +27,14 @@ const passwordFields = () => [
   field("Password", "password", { type: "password", autocomplete: "current-password" }),
 ];
 
-/** `refusal` is the error that ended the previous session, if there was one. */
+/** `refusal` is the error that has led here, if there was one. */
 export function signInPage(refusal, onSignedIn) {
+  const hadToken = Boolean(token.get());
   const fields = h("div", { class: "stack" }, tokenFields());
   function switchMethod({ target }) {
-    const hadToken = fields.querySelector("[name=secret]");
-    fields.replaceChildren(...(hadToken ? passwordFields() : tokenFields()));
-    target.textContent = hadToken ? "Use a token" : "Use a password";
+    const askedForToken = fields.querySelector("[name=secret]");
+    fields.replaceChildren(...(askedForToken ? passwordFields() : tokenFields()));
+    target.textContent = askedForToken ? "Use a token" : "Use a password";
     fields.querySelector("input").focus();
   }
   async function submit({ secret, name, password, remember }) {
@@ -45,7 +46,9 @@ export function signInPage(refusal, onSignedIn) {
   return h("section", { class: "card sign-in stack" },
     h("img", { src: "console/leaf.svg", alt: "", width: 44, height: 44 }),
     h("div", {}, h("h1", {}, "Sign in to Aspen"), h("p", { class: "muted" }, location.host)),
-    refusal && notice("warn", "You were signed out.", sentence(refusal.message)),
+    refusal && hadToken && notice("warn", "You were signed out.", sentence(refusal.message)),
+    refusal && !hadToken && proxy.command && notice("warn", "The cluster asks for credentials.",
+      prose("`aspen ui --serve` has none, or they are no longer valid.")),
     !isSecureContext && notice("warn", "This connection is not encrypted.",
       prose("On an untrusted network, use TLS or the tunnel of `aspen connect`.")),
     form([fields, checkbox("Stay signed in on this device", { name: "remember" })], buttons, submit));

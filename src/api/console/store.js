@@ -26,6 +26,9 @@ export const readKey = (key, revision) => read({ get: { key: btoa(key) }, revisi
 /** When a revision was written, in milliseconds since 1970. It is undefined if the cluster has no time for it. */
 export const timeOf = async (revision) => (await get(`/revision-times?from=${revision}&to=${revision}`)).spans[0]?.time_ms;
 
+/** Who wrote a revision, as `{kind, name}`. It is undefined if the cluster does not know. */
+export const authorOf = async (revision) => (await get(`/revision-authors?from=${revision}&to=${revision}`)).spans[0]?.author;
+
 /** The version of a key before its last deletion. It is undefined if the history has no deletion. */
 export async function readDeleted(key, signal) {
   let deletion, resume;

@@ -22,7 +22,7 @@ export function usersPage({ signal }) {
     const withPermissions = await mapLimited(roles, async (role) => ({ role, ...(await auth("role/get", { role })) }));
     const declared = await get("/declared-users");
     return [
-      switchCard(enabled, declared.auth_enabled, change),
+      switchCard(enabled, declared, change),
       usersCard(withRoles, roles, declared.users, change),
       rolesCard(withPermissions, declared.roles, change),
       declared.users.length + declared.roles.length > 0 &&
@@ -32,14 +32,16 @@ export function usersPage({ signal }) {
   return [heading("Users and roles", "Users sign in with a password. Their roles determine which keys they can access."), view];
 }
 
-function switchCard(isEnabled, isDeclared, change) {
+function switchCard(isEnabled, { auth_enabled: isDeclared, needs_token: needsToken }, change) {
   const [verb, method, consequence] = isEnabled
     ? ["Turn off", "disable", "Users can no longer sign in, and nodes without a token let every local program access all keys."]
-    : ["Turn on", "enable", "Requests without a password or a token will be refused."];
+    : ["Turn on", "enable", "Users can sign in, and requests without a password or a token are refused."];
   const toggle = button(verb, () => confirm(`${verb} authentication?`, consequence, verb, () => change(method)));
   return card(
-    cardTitle(["Authentication ", isEnabled ? badge("on", "good") : badge("off"), " ", isDeclared && badge("declared")], toggle),
-    !isEnabled && h("p", { class: "padded muted" }, "Users cannot sign in yet. To turn authentication on, first create a user named root with the role root."),
+    cardTitle(["Password authentication ", isEnabled ? badge("on", "good") : badge("off"), " ", isDeclared && badge("declared")], toggle),
+    !isEnabled && h("p", { class: "padded muted" },
+      needsToken && [badge("Tokens required", "good"), " This node's client port admits no one without a token. "],
+      "To let users sign in with a password, create a user named root with the role root, and then turn this on."),
   );
 }
 

@@ -1,5 +1,6 @@
 // Small pieces that several pages show.
 
+import { proxy } from "./api.js";
 import { escaped } from "./bytes.js";
 import { h } from "./dom.js";
 import { leaseId, sentence } from "./format.js";
@@ -23,9 +24,9 @@ export const notice = (tone, title, ...children) =>
 /** Shows text in backticks as code. */
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? code(part) : part));
 
-/** An `aspen` command line for the node that served this page. */
+/** An `aspen` command line for the cluster of this page. */
 export const aspenCommand = (words) =>
-  location.origin === DEFAULT_ORIGIN ? `aspen ${words}` : `aspen --addr ${location.origin} ${words}`;
+  `${proxy.command || (location.origin === DEFAULT_ORIGIN ? "aspen" : `aspen --addr ${location.origin}`)} ${words}`;
 
 /** Messages of the API, hidden until the person asks for them. */
 export const folded = (label, messages) => messages.length > 0 &&

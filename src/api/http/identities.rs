@@ -28,6 +28,7 @@ pub(crate) async fn declared(State(shared): State<Arc<Shared>>) -> Json<Value> {
     let declared = shared.api.access.declared();
     Json(json!({
         "auth_enabled": declared.enables_auth,
+        "needs_token": shared.api.access.needs_token(),
         "users": Vec::from_iter(declared.names()),
         "roles": Vec::from_iter(declared.roles.keys()),
     }))

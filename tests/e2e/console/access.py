@@ -98,6 +98,8 @@ def user_signs_in_once_authentication_is_on(person, *_):
         person.see("1 of 1")
         person.see("Not signed in")
         person.visit("Users and roles")
+        person.see("Password authentication off")
+        assert "Tokens required" not in person.text()
         _add_users(person)
         person.photograph("users")
         person.click("Turn on")

@@ -10,6 +10,7 @@ import access
 import administration
 import cluster
 import keys
+import laptop
 import leases
 import usage
 import values
@@ -38,6 +39,8 @@ SCENARIOS = [
     (access.tunnel_needs_no_token, None),
     (access.user_signs_in_once_authentication_is_on, "status of 40[013]"),
     (access.declared_users_are_marked_and_keep_their_roles, "status of 400"),
+    (laptop.secured_cluster_is_used_through_a_failover, "status of (401|50[234])|net::ERR_"),
+    (laptop.other_pages_cannot_use_the_port, "status of 403|favicon.ico .* status of 404|net::ERR_"),
     (administration.audit_log_is_filtered, None),
     (administration.audit_log_has_room_for_errors, None),
     (values.binary_value_has_text_beside_hexadecimal, None),

@@ -182,7 +182,7 @@ class Node(Program):
 
     def __init__(self, data_dir: Path, *flags: str | Path):
         # A node that is limited to relays binds no UDP port.
-        iroh = () if "--iroh-paths" in flags else ("--iroh-addr", "127.0.0.1:0")
+        iroh = () if "--iroh-paths" in flags or "--iroh-addr" in flags else ("--iroh-addr", "127.0.0.1:0")
         command = ("aspen-node", "--data-dir", data_dir, "--http-addr", "127.0.0.1:0", *iroh, *flags)
         super().__init__(str(data_dir), ["setpriv", "--pdeathsig", "KILL", *map(str, command)])
 
