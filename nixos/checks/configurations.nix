@@ -158,7 +158,10 @@ let
         services.aspen.monitoring.grafana.enable = true;
         services.grafana = {
           enable = true;
-          package = runCommand "grafana" { inherit version; } "mkdir $out";
+          package = runCommand "grafana" {
+            inherit version;
+            meta.mainProgram = "grafana";
+          } "mkdir $out";
           inherit declarativePlugins;
         };
       }).warnings;
