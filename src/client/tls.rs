@@ -3,6 +3,8 @@
 #[cfg(feature = "aws-lc")]
 mod aws_lc;
 mod ca_file;
+#[doc(hidden)]
+pub mod cipher_order;
 mod pinned;
 mod possession;
 mod refusal;
@@ -43,7 +45,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     let provider = ring::default_provider();
     #[cfg(feature = "aws-lc")]
     let provider = aws_lc::extend(provider);
-    Arc::new(provider)
+    Arc::new(cipher_order::for_this_cpu(provider))
 }
 
 /// The PEM files of a client.
@@ -57,7 +59,7 @@ pub struct TlsFiles {
 
 /// The error for a certificate, key or CA file that cannot be used for TLS.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} cannot be used for TLS: {reason}", path.display())]
+#[error("{} cannot be used for TLS: {reason}", crate::printable::secret_path(path))]
 pub struct TlsFileError {
     path: PathBuf,
     reason: String,
