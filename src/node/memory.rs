@@ -9,7 +9,7 @@ use aspen_store::memory::{AMPLE_BYTES, MEMORY_MIN_BYTES, MemorySizes};
 use bytesize::ByteSize;
 
 use crate::config::{Config, Storage};
-use crate::os::memory::{available_bytes, limit_bytes};
+use crate::os::memory::{available_bytes, limit, limit_bytes};
 
 /// The files of an in-memory node (its log and state) may take up to 1/N of the memory limit that remains
 /// after `PROCESS_BYTES`, where N is this number. They may also grow by no more than 1/N of the machine's
@@ -35,7 +35,9 @@ const REQUEST_COPIES_COUNT: u64 = 10;
 /// Chooses the sizes of the node's caches and pools, and logs them. It warns in advance if the memory limit
 /// is so low that the kernel may kill the node, because a killed node cannot log the reason.
 pub(crate) fn sizes(config: &Config) -> MemorySizes {
-    let limit = ByteSize(limit_bytes(config.memory_limit_bytes));
+    let (limit, source) = limit(config.memory_limit_bytes);
+    let limit = ByteSize(limit);
+    tracing::info!("the memory limit of {limit} comes from {source}");
     let files_bytes =
         matches!(config.storage, Storage::Memory).then(|| capacity_bytes(config.memory_limit_bytes, 0));
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);

@@ -1,7 +1,7 @@
 //! Determines how much memory the process may use. The functions here block briefly.
 
-use std::fs;
 use std::path::Path;
+use std::{fmt, fs};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -11,19 +11,65 @@ pub(crate) fn available_bytes() -> Option<u64> {
     bytes_in(&read("/proc/meminfo"), "MemAvailable:")
 }
 
-/// Returns the node's memory limit: the lowest of the setting `memory_limit_bytes`, the machine's memory, the
-/// cgroup limits, and the rlimits on data and address space.
-pub(crate) fn limit_bytes(memory_limit_bytes: Option<u64>) -> u64 {
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+
+/// What sets a node's memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LimitSource {
+    Setting,
+    Machine,
+    /// The machine's memory, while no control group can limit the node. Raspberry Pi OS boots like this.
+    MachineWithoutController,
+    ControlGroup,
+    Rlimit,
+}
+
+impl fmt::Display for LimitSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Setting => "the setting memory_limit_bytes",
+            Self::Machine => "the machine's memory",
+            Self::MachineWithoutController => {
+                "the machine's memory. The kernel's memory controller is off, so a limit such as MemoryMax= has no effect. Boot with cgroup_enable=memory, or set memory_limit_bytes"
+            }
+            Self::ControlGroup => "a control group, such as the unit's MemoryMax= or a container's limit",
+            Self::Rlimit => "ulimit -d or -v",
+        })
+    }
+}
+
+/// Returns the node's memory limit in bytes, and what sets it. The limit is the lowest of the setting
+/// `memory_limit_bytes`, the machine's memory, the cgroup limits, and the rlimits on data and address space.
+pub(crate) fn limit(memory_limit_bytes: Option<u64>) -> (u64, LimitSource) {
+    let (root, groups) = (Path::new(CGROUP_ROOT), read("/proc/self/cgroup"));
+    let machine = if is_controller_off(root, &groups) {
+        LimitSource::MachineWithoutController
+    } else {
+        LimitSource::Machine
+    };
     let limits = [
-        memory_limit_bytes,
-        physical_bytes(),
+        (memory_limit_bytes, LimitSource::Setting),
+        (physical_bytes(), machine),
         // The memory limit of an LXC container, as in Proxmox, shows only in `/proc/meminfo`.
-        bytes_in(&read("/proc/meminfo"), "MemTotal:"),
-        cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup")),
-        getrlimit(Resource::Data).current,
-        getrlimit(Resource::As).current,
+        (bytes_in(&read("/proc/meminfo"), "MemTotal:"), machine),
+        (cgroup_limit(root, &groups), LimitSource::ControlGroup),
+        (getrlimit(Resource::Data).current, LimitSource::Rlimit),
+        (getrlimit(Resource::As).current, LimitSource::Rlimit),
     ];
-    limits.into_iter().flatten().min().unwrap_or(u64::MAX)
+    let known = limits.into_iter().filter_map(|(bytes, source)| Some((bytes?, source)));
+    known.min_by_key(|(bytes, _)| *bytes).unwrap_or((u64::MAX, machine))
+}
+
+/// Returns the bytes of [`limit`].
+pub(crate) fn limit_bytes(memory_limit_bytes: Option<u64>) -> u64 {
+    limit(memory_limit_bytes).0
+}
+
+/// Whether neither cgroup v2 nor v1 has the memory controller. The arguments are those of [`cgroup_limit`].
+fn is_controller_off(root: &Path, groups: &str) -> bool {
+    let lists_memory = |names: &str| names.split([',', ' ', '\n']).any(|name| name == "memory");
+    let is_in_v1 = groups.lines().filter_map(|line| line.split(':').nth(1)).any(lists_memory);
+    !is_in_v1 && fs::read_to_string(root.join("cgroup.controllers")).is_ok_and(|names| !lists_memory(&names))
 }
 
 fn read(path: &str) -> String {
@@ -101,6 +147,26 @@ mod tests {
         ] {
             assert_eq!(cgroup_limit(root.path(), groups), limit, "{groups}");
         }
+    }
+
+    #[test]
+    fn the_controller_is_off_only_if_the_kernel_lists_others_and_not_that_one() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(!is_controller_off(root.path(), "0::/\n"));
+        for (controllers, groups, is_off) in [
+            ("cpuset cpu io pids\n", "0::/system.slice/aspen.service\n", true),
+            ("cpuset cpu io memory\n", "0::/system.slice/aspen.service\n", false),
+            ("\n", "4:cpu,memory:/\n0::/\n", false),
+        ] {
+            fs::write(root.path().join("cgroup.controllers"), controllers).unwrap();
+            assert_eq!(is_controller_off(root.path(), groups), is_off, "{controllers} {groups}");
+        }
+    }
+
+    #[test]
+    fn the_lowest_limit_names_its_source() {
+        assert_eq!(limit(Some(1)), (1, LimitSource::Setting));
+        assert_ne!(limit(Some(u64::MAX)).1, LimitSource::Setting);
     }
 
     #[test]
