@@ -29,7 +29,7 @@ declare -A STEPS_OF=(
   [random]='random-tests'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first, except for SUITES_THAT_RUN_ALONE.
-  [suites]='soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke sites monitoring nat nix documents deploy memory dependency'
+  [suites]='sites soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke monitoring nat nix documents deploy memory dependency'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
   [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api'
