@@ -83,6 +83,7 @@ def other_pages_cannot_use_the_port(person: Person, node: Node, *_: Node) -> Non
         person.see("Signed in with the node's token")
         person.driver.execute_script(write, url, body)
         assert node.get("from-a-page") == b"1"
+        node.call("/write", {"delete_prefix": {"prefix": "from-a-page"}})
         person.driver.get("about:blank")
 
 
