@@ -49,12 +49,17 @@ pub(super) async fn read(
     // too.
     tokio::time::sleep(clock_wait(min_age)).await;
     state.replica.reports.await_time().await;
-    look_up(reader, inherited, min_age, certain_time_ms(&state.replica)).await
+    loop {
+        if let Some(reached_ms) = certain_time_ms(&state.replica) {
+            return look_up(reader, inherited, min_age, reached_ms).await;
+        }
+        ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+    }
 }
 
-/// Returns a time that has surely been reached. The cluster's time is not enough: while a voter is down, it is
-/// the later of the two other clocks.
-fn certain_time_ms(replica: &Replica) -> u64 {
+/// Returns a time that has surely been reached, or `None` while too few clocks are known. The cluster's time
+/// is not enough: while a voter is down, it is the later of the two other clocks.
+fn certain_time_ms(replica: &Replica) -> Option<u64> {
     let (own, voters) = observe::with_metrics(&replica.raft, |metrics| {
         (metrics.id, metrics.membership_config.membership().voter_ids().collect::<Vec<_>>())
     });
@@ -65,15 +70,14 @@ fn certain_time_ms(replica: &Replica) -> u64 {
         let (at, clock_ms) = replica.reports.last(node_id)?.clock?;
         clock_ms.checked_add(u64::try_from(at.elapsed().as_millis()).ok()?)
     };
-    let reached_ms = reached_by_majority(voters.iter().copied().filter_map(read).collect(), voters.len());
-    replica.reader().clock().now_ms().min(reached_ms.unwrap_or(u64::MAX))
+    let reached_ms = reached_by_majority(voters.iter().copied().filter_map(read).collect(), voters.len())?;
+    Some(replica.reader().clock().now_ms().min(reached_ms))
 }
 
-/// Returns the latest time that the clocks of a majority have reached. If fewer clocks are known, returns the
-/// earliest of them.
+/// Returns the latest time that the clocks of a majority have reached, or `None` if fewer are known.
 fn reached_by_majority(mut clocks_ms: Vec<u64>, voters_count: usize) -> Option<u64> {
     clocks_ms.sort_unstable();
-    clocks_ms.get(clocks_ms.len().saturating_sub(voters_count / 2 + 1)).copied()
+    clocks_ms.get(clocks_ms.len().checked_sub(voters_count / 2 + 1)?).copied()
 }
 
 fn clock_wait(min_age: Duration) -> Duration {
@@ -107,18 +111,15 @@ mod tests {
     #[test]
     fn a_minority_of_clocks_that_are_ahead_ages_nothing() {
         for (clocks_ms, voters_count, reached_ms) in [
-            (&[5][..], 1, 5),
-            (&[900, 5], 2, 5),
-            (&[900, 5], 3, 5),
-            (&[900, 5, 0], 3, 5),
-            (&[900, 900, 5], 5, 5),
-            (&[900, 5], 5, 5),
+            (&[5][..], 1, Some(5)),
+            (&[900, 5], 2, Some(5)),
+            (&[900, 5], 3, Some(5)),
+            (&[900, 5, 0], 3, Some(5)),
+            (&[900, 900, 5], 5, Some(5)),
+            (&[900], 3, None),
+            (&[900, 900], 5, None),
         ] {
-            assert_eq!(
-                reached_by_majority(clocks_ms.to_vec(), voters_count),
-                Some(reached_ms),
-                "{clocks_ms:?}"
-            );
+            assert_eq!(reached_by_majority(clocks_ms.to_vec(), voters_count), reached_ms, "{clocks_ms:?}");
         }
     }
 
