@@ -52,6 +52,7 @@ const NEUTRAL_NAMES: &[&str] = &[
     "snapshots",
     "set-aside",
     "admission.new",
+    "secret-fingerprint",
     EMERGENCY_RESERVE_FILE,
     "lost+found",
 ];
@@ -532,6 +533,13 @@ mod tests {
     fn a_new_file_system_is_an_empty_directory() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("lost+found")).unwrap();
+        assert!(DataDir::open(dir.path()).is_ok());
+    }
+
+    #[test]
+    fn a_leftover_fingerprint_of_the_secret_is_not_foreign() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("secret-fingerprint"), "1\n").unwrap();
         assert!(DataDir::open(dir.path()).is_ok());
     }
 

@@ -10,14 +10,18 @@ use std::path::Path;
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_model::Severity;
 use aspen_model::status::Finding;
+use aspen_store::files::disk::METADATA_FILE;
 
 /// The file in the data directory with the fingerprint of the last secret that had one line.
 const FILE_NAME: &str = "secret-fingerprint";
 
 /// Stores the fingerprint of `secrets` in `dir`, unless they are being changed. This function blocks.
 pub(super) fn remember(dir: &Path, secrets: &ClusterSecrets) {
+    // A directory that is wiped under a running node must stay empty. Releases up to 0.1.7 would take it for
+    // another program's if it had only this file.
     if let [only] = secrets.checks()[..]
         && stored(dir) != Some(only)
+        && dir.join(METADATA_FILE).exists()
         && let Err(error) = fs::write(dir.join(FILE_NAME), format!("{only}\n"))
     {
         tracing::debug!("cannot write the file {FILE_NAME}: {error}");
@@ -43,4 +47,20 @@ pub(super) fn joined(node: &str, secrets: &ClusterSecrets) -> Option<Finding> {
         let action = "put a line end after the first secret, which ends with `=`, and restart the node. If the cluster was set up with this line, change the secret instead";
         Finding::new(Severity::Warning, "secrets_joined", message, action)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_written_into_a_wiped_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let secrets = ClusterSecrets::parse("0123456789abcdef0123456789abcdef").unwrap();
+        remember(dir.path(), &secrets);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        fs::write(dir.path().join(METADATA_FILE), "").unwrap();
+        remember(dir.path(), &secrets);
+        assert_eq!(stored(dir.path()), Some(secrets.check()));
+    }
 }
