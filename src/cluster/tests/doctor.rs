@@ -379,6 +379,16 @@ fn a_clock_that_spoils_a_certificate_is_blamed_on_its_member_wherever_the_doctor
 }
 
 #[test]
+fn the_only_clock_that_is_set_is_not_blamed() {
+    let mut cluster = holding([""; 3], |_| Setup { auto_tls: true, ..Setup::default() });
+    cluster.clock = Some(ClockOffset { ahead_ms: -1_800_000_000_000, error_ms: 0 });
+    cluster.clocks.insert(NodeId(1), ClockOffset::default());
+    vitals(cluster.view(1)).clock_ms = 1_800_000_000_000;
+    let findings = cluster.diagnose().findings.into_iter().filter(|it| it.code == "clock_wrong");
+    assert_eq!(findings.map(|it| it.node_ids[0].0).collect::<Vec<_>>(), [2, 3]);
+}
+
+#[test]
 fn a_quorum_that_raft_confirms_is_available_unless_a_disk_may_refuse_the_writes() {
     let mut cluster = Cluster { quorum: Quorum::Confirmed, ..Cluster::new(3, 0) };
     cluster.view(3).report = None;

@@ -20,11 +20,13 @@ pub const CERTIFICATE_CLOCK_ERROR_MAX_S: u64 = 335 * 24 * 60 * 60;
 const CLOCK_MIN_MS: u64 = 1_735_689_600_000;
 
 pub(super) fn findings(own: &str, topology: &Topology<'_>, setups: &BTreeMap<NodeId, Setup>) -> Vec<Finding> {
+    // Clocks that were never set are left out, because after a power cut they can be the majority.
+    let is_set = |node: &&Node<'_>| node.vitals().is_some_and(|vitals| vitals.clock_ms >= CLOCK_MIN_MS);
     let mut offsets_ms: Vec<i64> =
-        topology.nodes.iter().filter_map(|node| Some(node.clock?.ahead_ms)).collect();
+        topology.nodes.iter().filter(is_set).filter_map(|node| Some(node.clock?.ahead_ms)).collect();
     offsets_ms.sort_unstable();
     // The median is the reference, because the wrong clock may be this node's own.
-    let Some(median_ms) = offsets_ms.get(offsets_ms.len() / 2).copied() else { return Vec::new() };
+    let median_ms = offsets_ms.get(offsets_ms.len() / 2).copied().unwrap_or(0);
     let of_node = |node: &Node<'_>| {
         let has_auto_tls = setups.get(&node.id()).is_some_and(|setup| setup.auto_tls);
         wrong_date(node, median_ms).filter(|_| has_auto_tls).or_else(|| offset(own, node))
