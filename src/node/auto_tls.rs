@@ -39,14 +39,15 @@ pub(crate) fn start(
         if let Some(secrets) = &settings.secrets {
             request.secrets = secrets.clone();
         }
+        // Without `initial_cluster`, nothing prunes the recorded hosts, so they count only at the start.
+        let is_first = request.names.is_empty();
+        let recorded =
+            if is_first || settings.names.is_some() { recorded_hosts(&metadata) } else { Vec::new() };
         let own_hosts = settings.own_hosts(&metadata);
         let hosts = [settings.listed_hosts(), own_hosts.clone()].concat();
         request.names = names(&config, hosts, addresses(&config, &endpoint));
-        request.own_hosts = own_hosts
-            .into_iter()
-            .chain(recorded_hosts(&metadata))
-            .map(|host| host.to_ascii_lowercase())
-            .collect();
+        request.own_hosts =
+            own_hosts.into_iter().chain(recorded).map(|host| host.to_ascii_lowercase()).collect();
     });
     Ok(Tls::load(TlsSource { own: OwnCertificate::Issued(Arc::new(issued)), client_authorities })?)
 }
