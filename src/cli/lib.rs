@@ -225,6 +225,9 @@ fn client_with(
     known: Option<KnownClusters>,
 ) -> Result<KvClient, CliError> {
     let mut builder = KvClient::builder().addresses(globals.addresses()).connector(globals.connector()?);
+    if globals.context_name().is_some() {
+        builder = builder.only_given_addresses();
+    }
     if let Some(known) = known {
         builder = builder.known_clusters(known);
     }

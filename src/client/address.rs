@@ -195,12 +195,24 @@ impl Address {
 pub(super) struct Targets {
     given: Vec<Address>,
     preferred: Mutex<Address>,
+    /// Whether hints to other addresses than the configured ones are ignored.
+    only_given: bool,
 }
 
 impl Targets {
     pub(super) fn new(given: Vec<Address>) -> Option<Self> {
         let preferred = Mutex::new(given.first()?.clone());
-        Some(Self { given, preferred })
+        Some(Self { given, preferred, only_given: false })
+    }
+
+    /// Ignores hints to other addresses than the configured ones.
+    pub(super) fn only_given(self) -> Self {
+        Self { only_given: true, ..self }
+    }
+
+    /// Whether a request may follow a hint to `leader`.
+    pub(super) fn allows(&self, leader: &Address) -> bool {
+        !self.only_given || self.given.contains(leader)
     }
 
     /// All addresses in the order to try them.

@@ -115,7 +115,7 @@ impl KvClientBuilder {
 
     /// Returns a builder with the settings that `aspen context add NAME` has saved for this user. Like
     /// `aspen --context NAME`, it ignores the variables of [`Self::from_env`], except for a password that the
-    /// context lacks.
+    /// context lacks. The client contacts no address that the context does not list, not even the leader's.
     ///
     /// ```no_run
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -127,8 +127,7 @@ impl KvClientBuilder {
     /// # Errors
     /// [`ContextError`].
     pub fn from_context(name: &str) -> Result<Self, ContextError> {
-        let environment = Environment::of_process();
-        let builder = environment.builder_in_context(name, environment.contexts()?.take(name)?)?;
+        let builder = Environment::of_process().builder_of_context(name)?;
         Ok(Self { known_clusters: KnownClusters::of_user(), ..builder })
     }
 }
@@ -257,9 +256,14 @@ impl Environment {
         })
     }
 
-    /// Like [`Self::builder_of`], with errors that name the context instead of a variable.
+    fn builder_of_context(&self, name: &str) -> Result<KvClientBuilder, ContextError> {
+        self.builder_in_context(name, self.contexts()?.take(name)?)
+    }
+
+    /// Like [`Self::builder_of`], but the client stays with its addresses, and errors name the context instead
+    /// of a variable.
     fn builder_in_context(&self, name: &str, settings: Connection) -> Result<KvClientBuilder, ContextError> {
-        self.builder_of(settings).map_err(|error| {
+        self.builder_of(settings).map(KvClientBuilder::only_given_addresses).map_err(|error| {
             let reason = match error {
                 EnvError::Invalid { reason, .. } => reason,
                 _ => format!("its user needs a password; set {PASSWORD_FILE} or {PASSWORD}"),

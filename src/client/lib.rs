@@ -224,6 +224,7 @@ struct Inner {
 #[derive(Clone, Debug, Default)]
 pub struct KvClientBuilder {
     addresses: Vec<Address>,
+    only_given_addresses: bool,
     embedded: Vec<EmbeddedNode>,
     cluster_id: Option<ClusterId>,
     known_clusters: Option<KnownClusters>,
@@ -271,6 +272,14 @@ impl KvClientBuilder {
     /// Adds the addresses of several members.
     pub fn addresses(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         self.addresses.extend(addresses);
+        self
+    }
+
+    /// Follows no hint to a leader at another address than the given ones, because the credentials are those
+    /// of a context.
+    #[doc(hidden)]
+    pub fn only_given_addresses(mut self) -> Self {
+        self.only_given_addresses = true;
         self
     }
 
@@ -357,6 +366,7 @@ impl KvClientBuilder {
         let connector = self.connector.map_or_else(|| Connector::new(&self.tls, &self.addresses), Ok)?;
         let connector = MemberConnector { sockets: AnyConnector(connector), embedded: self.embedded.into() };
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
+        let targets = if self.only_given_addresses { targets.only_given() } else { targets };
         let default_budget = self.timeout.map_or(RetryBudget::FOR_PROGRAMS, |_| RetryBudget::UNLIMITED);
         let retry_budget = self.retry_budget.unwrap_or(default_budget);
         let timeout = |default_ms| self.timeout.unwrap_or(Duration::from_millis(default_ms));

@@ -227,6 +227,17 @@ async fn leader_that_a_node_names_is_asked_next() {
 }
 
 #[tokio::test]
+async fn client_of_a_context_follows_no_hint_to_another_address() {
+    let leader = FakeNode::start([written(1)]).await;
+    let hint = LeaderHint { node_id: NodeId(2), http_addr: Some(leader.address) };
+    let error = KvError::NotLeader { leader: hint, reason: "cut".to_owned() };
+    let follower = FakeNode::start([refused(503, &error), written(2)]).await;
+    let client = KvClient::builder().address(follower.address.into()).only_given_addresses().build().unwrap();
+    assert_eq!(put(&client).await.unwrap().revision, 2);
+    assert_eq!((follower.requests().len(), leader.requests().len()), (2, 0));
+}
+
+#[tokio::test]
 async fn retry_of_a_write_keeps_session_and_sequence() {
     let first = FakeNode::start([Act::HangUp, written(4)]).await;
     let second = FakeNode::start([refused(504, &KvError::OutcomeUnknown { waited_ms: 5_000 })]).await;

@@ -111,3 +111,32 @@ fn variables_win_over_a_named_context_whose_credentials_stay_with_its_addresses(
     file(&dir, "aspen/contexts.json", r#"{"contexts": {"home": {"addr": []}}}"#, 0o600);
     assert!(with("home", &[]).unwrap_err().to_string().contains("needs an address"));
 }
+
+#[test]
+fn a_context_that_the_program_names_ignores_the_variables_except_for_a_missing_password() {
+    let dir = TempDir::new().unwrap();
+    let contexts = serde_json::json!({"current": "work", "contexts": {
+        "home": {"addr": ["a"], "token_file": file(&dir, "token", TOKEN, 0o600)},
+        "work": {"addr": ["b"], "user": "ann"},
+    }});
+    fs::create_dir(dir.path().join("aspen")).unwrap();
+    file(&dir, "aspen/contexts.json", &contexts.to_string(), 0o600);
+    let variables = [
+        ("XDG_CONFIG_HOME", dir.path().to_str().unwrap()),
+        (CONTEXT, "work"),
+        (ADDR, "c"),
+        (USER, "bob"),
+        (PASSWORD, "typed"),
+        (CA_CERT, "/other"),
+    ];
+    let environment =
+        Environment(variables.iter().map(|(name, value)| (name.into(), value.into())).collect());
+
+    let home = environment.builder_of_context("home").unwrap();
+    assert_eq!(home.addresses, vec!["a".parse::<crate::Address>().unwrap()]);
+    assert!(home.only_given_addresses && home.login.is_none() && home.tls.authorities.is_none());
+    assert!(home.token.unwrap().matches(TOKEN.as_bytes()));
+    let work = environment.builder_of_context("work").unwrap();
+    assert_eq!(work.login.unwrap().request(), Login::new("ann", "typed").request());
+    assert_eq!(environment.builder_of_context("other").unwrap_err(), ContextError::unknown("other"));
+}

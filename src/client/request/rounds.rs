@@ -9,7 +9,7 @@
 //!
 //! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`RetryBudget`]).
 //! - Unless the call ends first, a round asks each address, and each leader that a member names during the
-//!   round. Between rounds the call pauses, with exponential backoff.
+//!   round, if the client may contact it. Between rounds the call pauses, with exponential backoff.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
 //! - A call may be dropped at any time. Its unanswered attempts then count against their member.
@@ -362,8 +362,9 @@ impl Http {
             }
             let give_up = again.unsure && call.repeat == Repeat::Never;
             worth_retrying.extend((again.outlook() == RetryOutlook::Fair).then(|| address.clone()));
-            if let Some(leader) =
-                progress.note(call, &address, again).filter(|leader| !asked.contains(leader))
+            if let Some(leader) = progress
+                .note(call, &address, again)
+                .filter(|leader| self.targets.allows(leader) && !asked.contains(leader))
             {
                 queue.retain(|queued| *queued != leader);
                 queue.push_front(leader);
