@@ -7,12 +7,14 @@
 //!
 //! - Whichever token the cluster accepts is in a file, at every moment.
 //! - A token file is replaced only if it held the token of this client.
+//! - A context's token is not checked at addresses that the context does not list, because that sends it.
 
 mod token_file;
 
 use std::path::{Path, PathBuf};
 
 use aspen_access::generate_client_token;
+use aspen_client::environment::Environment;
 use aspen_client::token::HttpToken;
 use aspen_client::{ClientError, KvClient, Login};
 use aspen_model::json::RightsForm;
@@ -94,6 +96,9 @@ impl Rotation<'_> {
     }
 
     async fn ensure_replaceable(&self, path: &Path) -> Result<(), CliError> {
+        if let Some(context) = self.foreign_context(path) {
+            return Err(RotateError::OfOtherContext { context, path: path.to_owned() }.into());
+        }
         if path.symlink_metadata().is_err() || self.holds_current_token(path).await? {
             return Ok(());
         }
@@ -102,6 +107,22 @@ impl Rotation<'_> {
             Some(_) => RotateError::OtherToken { name, path: path.to_owned() }.into(),
             None => RotateError::NoFile { name }.into(),
         })
+    }
+
+    /// Returns a context whose token file is `path`, unless that token may go to this command's addresses.
+    fn foreign_context(&self, path: &Path) -> Option<String> {
+        if self.own_file().is_some_and(|own| own == path) {
+            return None;
+        }
+        let mut owners = Environment::of_process().contexts().ok()?.contexts;
+        owners.retain(|_, context| {
+            context.token_file.as_ref().is_some_and(|file| file.canonicalize().is_ok_and(|file| file == path))
+        });
+        let addresses = self.globals.addresses();
+        if owners.values().any(|context| addresses.iter().all(|address| context.addr.contains(address))) {
+            return None;
+        }
+        owners.into_keys().next()
     }
 
     /// Asks the cluster whether the token in `path` is this client's. A client's token is also the password

@@ -17,6 +17,11 @@ pub(crate) enum RotateError {
     NoFile { name: String },
     #[error("{} does not hold the current token of the client {name}; nothing was changed", path.display())]
     OtherToken { name: String, path: PathBuf },
+    #[error(
+        "{} is the token file of the context {context}, which has other addresses; nothing was changed",
+        path.display()
+    )]
+    OfOtherContext { context: String, path: PathBuf },
     #[error("cannot save a new token for {}: {source}; nothing was changed", path.display())]
     Unwritable { path: PathBuf, source: io::Error },
     #[error("{source}; the token was not replaced")]
@@ -42,6 +47,9 @@ impl RotateError {
                 "file_exists",
                 "check the name. Delete that file if nothing uses it, or pass another directory with --out",
             ),
+            Self::OfOtherContext { .. } => {
+                ("file_exists", "choose that context with --context, or pass another directory with --out")
+            }
             Self::Unwritable { .. } => ("bad_output", "pass a writable directory with --out"),
             Self::NotMoved { .. } => ("bad_output", REPEAT_ACTION),
             Self::Unfinished { source, .. } => return caused_by(source, REPEAT_ACTION.to_owned()),
@@ -66,7 +74,10 @@ impl RotateError {
 
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::NoFile { .. } | Self::OtherToken { .. } | Self::Unwritable { .. } => Exit::Usage,
+            Self::NoFile { .. }
+            | Self::OtherToken { .. }
+            | Self::OfOtherContext { .. }
+            | Self::Unwritable { .. } => Exit::Usage,
             Self::Unsupported { .. } | Self::Superseded { .. } => Exit::Refused,
             Self::Unfinished { .. } | Self::NotMoved { .. } => Exit::OutcomeUnknown,
         }

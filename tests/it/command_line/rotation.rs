@@ -105,6 +105,17 @@ fn a_program_gets_a_new_token_and_no_other_token_is_overwritten() {
 }
 
 #[test]
+fn the_token_of_a_context_is_not_checked_at_another_cluster() {
+    let laptop = Laptop::new();
+    let (_home, work) = (laptop.cluster("home", &[]), laptop.cluster("work", &[]));
+    laptop.says("--context work client add admin --role root --token --out admin");
+    laptop.says(&format!("context add own --addr {} --token-file admin/token", work.http()));
+    laptop.ends("--context home client rotate admin --out admin", 2, "token file of the context own");
+    laptop.says("--context work client rotate admin --out admin");
+    laptop.says("--context own client list");
+}
+
+#[test]
 fn an_administrator_rotates_its_own_token_through_every_interruption() {
     let laptop = Laptop::new();
     let node = laptop.cluster("home", &[]);
