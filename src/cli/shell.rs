@@ -101,7 +101,10 @@ impl Shell {
         self.globals.apply_context()?;
         if let Some((user, password)) = password::of_user(&self.globals)? {
             self.globals.login = Some(Login::new(user, &password));
-            self.password = Some(password);
+            // Each command reads a context's password itself, so one with another `--addr` does not get it.
+            let is_of_context =
+                self.globals.password_file.is_some() && self.globals.given().password_file.is_none();
+            self.password = (!is_of_context).then_some(password);
         }
         let timeout = self.globals.timeout.or(Some(GREETING_TIMEOUT));
         let client = client_of(&Globals { timeout, ..self.globals.clone() }, known)?;
@@ -122,7 +125,7 @@ impl Shell {
                     &format!(" ({})", health.detail),
                 )?;
             }
-            Err(error) if self.password.is_some() && error.code() == "unauthenticated" => {
+            Err(error) if self.globals.login.is_some() && error.code() == "unauthenticated" => {
                 return Err(error.into());
             }
             Err(error) => {
