@@ -133,7 +133,7 @@ fn fleet_for(run: &Run, incidents: &[Incident]) -> Fleet {
         return Fleet::new(&run.cluster, join_methods[0], newest);
     }
     let oldest = incidents.iter().map(|incident| incident.oldest_version()).max().unwrap_or(newest);
-    let version = chance::one_of(&[newest, newest, ClusterVersion::FOURTH, oldest]);
+    let version = chance::one_of(&[newest, ClusterVersion::FIFTH, ClusterVersion::FOURTH, oldest]);
     Fleet::new(&run.cluster, chance::one_of(&join_methods), version)
 }
 

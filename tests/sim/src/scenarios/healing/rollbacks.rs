@@ -139,12 +139,12 @@ impl Schedule {
         if self == Self::NoVolumes { &[JoinMethod::Keys, JoinMethod::Names] } else { JoinMethod::ALL }
     }
 
-    /// Only the newest version tells entries with the same log ID apart.
+    /// Versions below 5 cannot tell entries with the same log ID apart.
     fn versions(self) -> &'static [ClusterVersion] {
         const NEWEST: ClusterVersion = ClusterVersion::NEWEST;
         match self {
             Self::Fork | Self::Resumed | Self::Drill | Self::CurrentDisks | Self::BarredCopy => &[NEWEST],
-            _ => &[NEWEST, NEWEST, ClusterVersion::FOURTH, ClusterVersion::THIRD],
+            _ => &[NEWEST, ClusterVersion::FIFTH, ClusterVersion::FOURTH, ClusterVersion::THIRD],
         }
     }
 
