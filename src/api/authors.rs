@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - An author comes from the credentials that this member has checked, never from the text of a request.
-//! - Only a caller who may read the audit log learns anything that tells other authors apart.
+//! - Only a caller who may read the audit log learns the name or the kind of another sender. The end of a
+//!   full page of authors still shows where one hidden sender followed another.
 
 use aspen_model::json::{AuthorSpan, AuthorsShown};
 use aspen_model::{Author, AuthorKind};
