@@ -43,18 +43,26 @@ pub(super) struct Undone {
     /// The first change after a selected one that is not selected itself.
     #[prost(message, optional, tag = "3")]
     pub(super) later: Option<LaterWrite>,
+    /// Whether the key's newest change is a selected one after `later`, and the key then differs from what the
+    /// last other write left.
+    #[prost(bool, tag = "4")]
+    pub(super) has_replaced_other: bool,
 }
 
 impl Undone {
-    /// Records the key's next change, which the undo takes back.
-    fn add_selected(&mut self, row: KeyValue) {
+    /// Records the key's next change, which the undo takes back. `other` is its newest change that must stay.
+    fn add_selected(&mut self, row: KeyValue, other: Option<&KeyValue>) {
         if self.later.is_none() {
             self.last = Some(row);
+        } else {
+            let state = |row: &KeyValue| (row.version != 0).then(|| (row.value.clone(), row.lease));
+            self.has_replaced_other = other.is_some_and(|other| state(other) != state(&row));
         }
     }
 
     /// Records the key's next change, which must stay.
     fn add_other(&mut self, row: KeyValue, author: Option<&Author>) {
+        self.has_replaced_other = false;
         if self.last.is_none() {
             self.preceding = Some(row);
         } else if self.later.is_none() {
@@ -130,12 +138,14 @@ impl AuthoredChanges {
         let mut next = Change::pop(&mut changes)?;
         while let Some(key) = next.as_ref().map(|change| change.row.key.clone()) {
             let mut undone = Undone::default();
+            let mut other: Option<KeyValue> = None;
             while let Some(change) = next.take_if(|change| change.row.key == key) {
                 let writer = change.author();
                 let is_inside = Revision::from(change.row.mod_revision) <= self.revisions.last;
                 if is_inside && writer.as_ref() == Some(author) {
-                    undone.add_selected(change.row);
+                    undone.add_selected(change.row, other.as_ref());
                 } else {
+                    other = Some(change.row.clone());
                     undone.add_other(change.row, writer.as_ref());
                 }
                 next = Change::pop(&mut changes)?;

@@ -57,7 +57,11 @@ fn undo_by_author_writes_only_over_that_authors_changes_and_names_the_first_othe
         let action = decide_undone(before, &undone, now);
         let differs = before.map(|row| &row.value) != now.map(|row| &row.value);
         assert_eq!(action.writes(), differs && other.is_none(), "{writes:?}");
-        assert_eq!(action == Action::KeepChanged, differs && other.is_some(), "{writes:?}");
+        let newest_other = (first..writes.len()).rfind(|index| !is_selected(index));
+        let is_replaced = newest_other.is_some_and(|index| {
+            existing(&writes[index].0).map(|row| &row.value) != now.map(|row| &row.value)
+        });
+        assert_eq!(action == Action::KeepChanged, (differs && other.is_some()) || is_replaced, "{writes:?}");
         seen.insert(action);
     }
     assert_eq!(seen.len(), 5, "{seen:?}");

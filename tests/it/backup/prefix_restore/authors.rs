@@ -107,6 +107,18 @@ async fn write_of_another_author_refuses_the_undo_even_inside_the_range() {
 }
 
 #[tokio::test]
+async fn deletion_of_another_authors_write_is_not_called_undone() {
+    let store = Store::with_clients(&["deploy", "cleaner"]).await;
+    store.run_as("cleaner", "put a junk");
+    store.run_as("deploy", "put a right");
+    // The key is absent again, as it was before the range.
+    store.run_as("cleaner", "del a");
+    store.expect("undo 2..4 --by cleaner", 1, &["starting with a (revision 3 by client deploy)"]);
+    store.expect("undo 4 --by cleaner", 0, &["1 created"]);
+    assert_eq!(store.content(), ["a=right"]);
+}
+
+#[tokio::test]
 async fn client_sees_and_selects_only_its_own_name() {
     let store = Store::with_clients(&["deploy", "cleaner"]).await;
     store.run_as("cleaner", "put a wrong, put b wrong");

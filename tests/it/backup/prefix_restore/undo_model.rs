@@ -148,6 +148,13 @@ impl Model<'_> {
         })
     }
 
+    /// Whether a covered change has replaced what the key's last uncovered write after `own` left.
+    fn has_replaced_other(&self, key: Key, own: usize, last: usize, by: Option<&str>) -> bool {
+        let next = |at: &usize| self.later_write(key, *at, last, by);
+        let newest_other = std::iter::successors(next(&own), next).last();
+        newest_other.is_some_and(|at| self.steps[at].keys.get(key) != self.steps[self.newest()].keys.get(key))
+    }
+
     fn undo(&mut self, source: &str) {
         let compared = self.newest();
         let last = compared - self.random.random_range(0..3);
@@ -170,7 +177,10 @@ impl Model<'_> {
         let covered: Vec<Key> = own.keys().copied().collect();
         let earlier = |key: &Key| Some((*key, self.steps[own[key] - 1].keys.get(key)?.clone()));
         let before: BTreeMap<Key, Content> = covered.iter().filter_map(earlier).collect();
-        let differing = covered.iter().filter(|key| before.get(*key) != self.steps[compared].keys.get(*key));
+        let differing = covered.iter().filter(|key| {
+            before.get(*key) != self.steps[compared].keys.get(*key)
+                || self.has_replaced_other(key, own[*key], last, by)
+        });
         let (spared, differing): (Vec<Key>, Vec<Key>) = differing.copied().partition(|key| {
             spares && (self.lease_at(key, own[key] - 1) != 0 || self.lease_at(key, compared) != 0)
         });
