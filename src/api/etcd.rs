@@ -33,7 +33,7 @@ mod method;
 mod outgoing;
 mod routes;
 mod snapshot;
-pub(crate) mod status;
+mod status;
 mod waiters;
 mod watch;
 

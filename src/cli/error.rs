@@ -8,6 +8,7 @@ mod exit;
 mod explain;
 pub(crate) mod password;
 pub(crate) mod rotate;
+pub(crate) mod undo;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -130,7 +131,7 @@ pub(super) enum CliError {
     #[error("an empty prefix matches every key, so it does not narrow the undo; nothing was changed")]
     UndoOfEmptyPrefix,
     #[error(transparent)]
-    Undo(#[from] crate::undo::error::UndoError),
+    Undo(#[from] undo::UndoError),
     #[error("cannot undo {revisions}, which needs the keys from revision {} on: {source}; nothing was changed", revisions.before())]
     CannotUndo { revisions: Revisions, action: &'static str, source: Box<CliError> },
     #[error("the chain in {} is of another cluster, or of this one before a recovery; nothing was changed", path.display())]

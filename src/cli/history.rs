@@ -1,6 +1,5 @@
 //! `aspen history`: lists past changes of keys, from the cluster, a backup chain or a single backup.
 
-pub(crate) mod authors;
 mod listing;
 mod start_values;
 mod summary;
@@ -15,11 +14,11 @@ use aspen_backup::selection::{Selection, Selector};
 use aspen_client::{ClientError, KvClient};
 use aspen_model::{KeyRange, Revision};
 
-use self::authors::Origin;
 use self::listing::Listing;
 use super::args::HistoryArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
+use crate::authors::Origin;
 use crate::hints::Reach;
 use crate::restore::undo_command;
 use crate::stored::{Stored, with_backup};

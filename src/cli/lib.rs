@@ -6,6 +6,7 @@
 
 mod access;
 mod args;
+mod authors;
 mod backup;
 mod bench;
 mod catalog;

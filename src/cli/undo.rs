@@ -1,7 +1,6 @@
 //! `aspen undo`: finds the keys that the given revisions changed, and what those keys held before.
 //! [`aspen_backup::undo`] then writes the old values back.
 
-pub(crate) mod error;
 mod later;
 mod period;
 
@@ -16,11 +15,11 @@ use aspen_backup::undo::{Action, AuthoredChanges, Basis, LastChanges, Plan, Revi
 use aspen_client::{ClientError, KvClient};
 use aspen_model::{KeyRange, Revision};
 
-use self::error::UndoError;
 use crate::args::UndoArgs;
+use crate::authors::{self, Origin};
+use crate::error::undo::UndoError;
 use crate::error::{CliError, Exit};
 use crate::hints::Reach;
-use crate::history::authors::{self, Origin};
 use crate::output::Terminal;
 use crate::restore::carry_out;
 use crate::stored::Stored;

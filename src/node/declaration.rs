@@ -10,7 +10,7 @@ use aspen_store::metadata::Metadata;
 
 pub(crate) use self::initial_cluster::InitialCluster;
 use crate::config::{Config, ConfigError, Healing};
-use crate::tasks::secret_check;
+use crate::secret_check;
 
 /// The default UDP port for connections between nodes, written as the suffix of a `host:port` string. It is
 /// stripped when a machine name is derived from such a string.

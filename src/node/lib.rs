@@ -31,6 +31,7 @@ mod readiness;
 mod reload;
 mod restart;
 mod runtime;
+mod secret_check;
 mod stage;
 mod startup;
 pub mod supervisor;

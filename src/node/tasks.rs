@@ -6,7 +6,6 @@ pub(crate) mod list;
 mod peers;
 mod presence;
 mod scrub_schedule;
-pub(crate) mod secret_check;
 mod self_check;
 
 use std::sync::Arc;

@@ -1,14 +1,13 @@
 //! Answers `etcdctl endpoint status`.
 //!
 //! The response has two fields that the released `StatusResponse` of `aspen-model` lacks, and that type
-//! cannot grow. So the response is declared again here, and the two fields are added to its descriptor.
+//! cannot grow. So the response is declared again here, and `admission/elements.rs` adds the two fields to its
+//! descriptor.
 
 use aspen_model::messages::etcdserverpb::StatusRequest;
 use aspen_model::{NodeState, ResponseHeader, Role};
 use aspen_service::maintenance::disk::monitor::quota_bytes;
 use prost::{Message, Name};
-use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
-use prost_reflect::prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
 use super::{Caller, ETCD_VERSION, Etcd};
 use crate::refusal::Refusal;
@@ -47,22 +46,6 @@ pub(super) struct StatusResponse {
 impl Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
     const PACKAGE: &'static str = "etcdserverpb";
-}
-
-/// Adds the two fields to the descriptors, from which the JSON gateway takes their names.
-pub(crate) fn add_fields(descriptors: &mut FileDescriptorSet) {
-    let mut messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
-    let status = messages.find(|message| message.name() == StatusResponse::NAME);
-    let fields = [("storageVersion", 11, Type::String), ("dbSizeQuota", 12, Type::Int64)];
-    status.expect("all messages are described").field.extend(fields.map(|(name, number, kind)| {
-        FieldDescriptorProto {
-            name: Some(name.to_owned()),
-            number: Some(number),
-            label: Some(Label::Optional.into()),
-            r#type: Some(kind.into()),
-            ..FieldDescriptorProto::default()
-        }
-    }));
 }
 
 pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use chrono::{DateTime, Local, SecondsFormat};
 use serde::Serialize;
 
-use super::authors::{self, Origin};
 use super::start_values::KEYS_MAX_COUNT;
 use super::summary::Summary;
 use crate::args::{HistoryArgs, Moment};
+use crate::authors::{self, Origin};
 use crate::colour::{BAD, FAINT, GOOD};
 use crate::diff;
 use crate::error::CliError;

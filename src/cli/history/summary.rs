@@ -7,7 +7,7 @@ use aspen_backup::history::Count;
 use aspen_model::{Author, KeyValue};
 use serde::Serialize;
 
-use super::authors;
+use crate::authors;
 use crate::error::CliError;
 use crate::output::{Encoded, Terminal, readable};
 

@@ -12,12 +12,12 @@ use aspen_store::suggest::PLACEHOLDER;
 use bytes::Bytes;
 use serde_json::json;
 
+use crate::authors;
 use crate::diff;
 use crate::error::CliError;
+use crate::error::undo::{describe, to_json};
 use crate::hints::{Reach, Words, quoted};
-use crate::history::authors;
 use crate::output::{Encoded, Terminal, readable};
-use crate::undo::error::{describe, to_json};
 
 /// Returns the two texts for an action: its label beside each key in the list, and its description in the
 /// summary.

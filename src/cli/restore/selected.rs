@@ -17,12 +17,12 @@ use bytes::Bytes;
 
 use super::report;
 use crate::args::{ImportArgs, RestoreArgs};
+use crate::error::undo::UndoError;
 use crate::error::{CliError, Exit};
 use crate::hints::Reach;
 use crate::output::{Terminal, cell, readable};
 use crate::signals::Interrupts;
 use crate::stored::{Stored, warn_of_conversion};
-use crate::undo::error::UndoError;
 use crate::{kv, past};
 
 /// Restores the selected keys from the backup or backup chain `stored`. If that is `None`, they are restored

@@ -4,9 +4,9 @@ use aspen_backup::undo::Revisions;
 use aspen_client::KvClient;
 use aspen_model::Revision;
 
-use super::error::UndoError;
 use crate::args::UndoArgs;
 use crate::error::CliError;
+use crate::error::undo::UndoError;
 use crate::output::Terminal;
 use crate::past;
 use crate::stored::Stored;

@@ -5,8 +5,9 @@
 
 use std::path::Path;
 
-/// A name of this length without a directory or an extension may be a token or a passphrase.
-const BARE_SECRET_MIN_BYTES: usize = crate::token::HTTP_TOKEN_MIN_BYTES;
+/// A name of this length without a directory or an extension may be a token or a passphrase. No token is
+/// shorter.
+const BARE_SECRET_MIN_BYTES: usize = 16;
 
 /// Shortest secret that is recognized although it has a slash or follows a directory. Generated secrets are
 /// at least this long.

@@ -20,9 +20,9 @@ use bytesize::ByteSize;
 use tokio::sync::watch;
 
 use super::certificate_check::CertificateCheck;
-use super::secret_check;
 use crate::declaration::MemberSettings;
 use crate::os::statvfs;
+use crate::secret_check;
 
 /// The pause between two checks for problems of this machine. Each check only lists a few small directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -35,7 +35,9 @@ def secured_cluster_is_used_through_a_failover(person: Person, *_: Node) -> None
         # The console uses the first of the context's addresses that answers.
         nodes[0].kill()
         person.see("1 member down")
-        wait_for("the others to serve", lambda: _at_home("put", "motd", "second"), ignoring=subprocess.CalledProcessError)
+        wait_for(
+            "the others to serve", lambda: _at_home("put", "motd", "second"), ignoring=subprocess.CalledProcessError
+        )
         person.see("motd second", ".keys")
         person.see_value("second")
         person.fill("Value", "third")
@@ -63,12 +65,18 @@ def other_pages_cannot_use_the_port(person: Person, node: Node, *_: Node) -> Non
     site.mkdir()
     (site / "index.html").write_text("<link rel=icon href=data:,>Another site")
     handler = partial(SimpleHTTPRequestHandler, directory=str(site))
-    with node.cli("ui", "ui", "--serve", "--no-open") as console, ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+    with (
+        node.cli("ui", "ui", "--serve", "--no-open") as console,
+        ThreadingHTTPServer(("127.0.0.1", 0), handler) as server,
+    ):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = console.printed(URL)
         person.origins.add(f"{url}/")
         body = json.dumps({"put": {"key": "from-a-page", "value": "1"}})
-        write = "return fetch(arguments[0] + '/write', {method: 'POST', mode: 'no-cors', body: arguments[1]}).then(() => true)"
+        write = (
+            "return fetch(arguments[0] + '/write', {method: 'POST', mode: 'no-cors', body: arguments[1]})"
+            ".then(() => true)"
+        )
         for host in ["127.0.0.1", "localhost"]:
             person.open(f"http://{host}:{server.server_port}")
             person.see("Another site")
@@ -95,8 +103,11 @@ def _start_secured(stack: ExitStack) -> list[Node]:
         for each in sockets:
             each.bind(("127.0.0.1", 0))
         members = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
-    flags = ["--auto-tls", "--cluster-secret-file", secret, "--initial-cluster", ",".join(members), "--network-profile", "wan"]
-    nodes = [stack.enter_context(Node(f"secured{number}", *flags, "--iroh-addr", own)) for number, own in enumerate(members)]
+    flags = ["--auto-tls", "--cluster-secret-file", secret, "--initial-cluster", ",".join(members)]
+    flags += ["--network-profile", "wan"]
+    nodes = [
+        stack.enter_context(Node(f"secured{number}", *flags, "--iroh-addr", own)) for number, own in enumerate(members)
+    ]
     ca = _write_private("ca.pem", _aspen("ca", "--cluster-secret-file", secret))
     token = _write_private("node-token", _aspen("token", "--cluster-secret-file", secret))
     reach = ["--addr", ",".join(node.url for node in nodes), "--ca-cert", ca]
@@ -120,7 +131,8 @@ def _write_private(name: str, text: str) -> str:
 
 
 def _aspen(*words: str) -> str:
-    return subprocess.run(["aspen", *words], check=True, capture_output=True, text=True, timeout=PATIENCE_S).stdout.strip()
+    done = subprocess.run(["aspen", *words], check=True, capture_output=True, text=True, timeout=PATIENCE_S)
+    return done.stdout.strip()
 
 
 def _at_home(*words: str) -> str:

@@ -1,4 +1,4 @@
-//! The wording for authors, and for the reasons why they are missing. `aspen undo` shares it.
+//! The wording for authors, and for the reasons why they are missing. `aspen history` and `aspen undo` share it.
 
 use aspen_backup::error::author::UPGRADE_ACTION;
 use aspen_backup::history::Count;

@@ -16,7 +16,7 @@ use aspen_store::files::disk::METADATA_FILE;
 const FILE_NAME: &str = "secret-fingerprint";
 
 /// Stores the fingerprint of `secrets` in `dir`, unless they are being changed. This function blocks.
-pub(super) fn remember(dir: &Path, secrets: &ClusterSecrets) {
+pub(crate) fn remember(dir: &Path, secrets: &ClusterSecrets) {
     // A directory that is wiped under a running node must stay empty. Releases up to 0.1.7 would take it for
     // another program's if it had only this file.
     if let [only] = secrets.checks()[..]
@@ -39,7 +39,7 @@ fn stored(dir: &Path) -> Option<u16> {
     fs::read_to_string(dir.join(FILE_NAME)).ok()?.trim_end().parse().ok()
 }
 
-pub(super) fn joined(node: &str, secrets: &ClusterSecrets) -> Option<Finding> {
+pub(crate) fn joined(node: &str, secrets: &ClusterSecrets) -> Option<Finding> {
     secrets.looks_joined().then(|| {
         let message = format!(
             "the cluster secret of node {node} looks like two secrets on one line. Together they are a third secret, with another CA and token"

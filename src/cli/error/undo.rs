@@ -5,7 +5,7 @@ use aspen_model::json::ErrorBody;
 use aspen_model::{AuthorKind, key_count};
 use serde_json::json;
 
-use crate::history::authors;
+use crate::authors;
 use crate::output::readable;
 
 const RANGE_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients";
@@ -32,7 +32,7 @@ pub(crate) struct Refusal {
     count: u64,
     key: String,
     /// The write for which the first key was kept. It is `None` if the history could not be read.
-    pub(super) later: Option<LaterWrite>,
+    pub(crate) later: Option<LaterWrite>,
     is_by_author: bool,
 }
 
