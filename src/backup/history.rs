@@ -40,8 +40,8 @@ pub struct Window {
 pub enum Event {
     /// The history available from the source starts at this revision. Earlier changes may be missing.
     Start(Revision),
-    /// A change of one key: a delete if `row.version` is 0, and a put otherwise. Its time or its author may be
-    /// unknown.
+    /// A change of one key: a delete if `row.version` is 0, and a put otherwise. Its time or its author may
+    /// be unknown.
     Change { row: KeyValue, time_ms: Option<u64>, author: Option<Author> },
 }
 

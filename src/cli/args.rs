@@ -234,7 +234,8 @@ pub enum Command {
     /// Save the addresses and credentials of clusters under names, and choose the one that commands use
     #[command(subcommand, after_help = context::HELP)]
     Context(ContextCommand),
-    /// Add, list and revoke clients, each with its own key or token and its own permissions, and rotate tokens
+    /// Add, list and revoke clients, each with its own key or token and its own permissions, and rotate
+    /// tokens
     #[command(subcommand)]
     Client(ClientCommand),
     /// Print the certificate of the CA that auto_tls derives from the cluster secret; no node has to run

@@ -1,4 +1,5 @@
-//! The wording for authors, and for the reasons why they are missing. `aspen history` and `aspen undo` share it.
+//! The wording for authors, and for the reasons why they are missing. `aspen history` and `aspen undo` share
+//! it.
 
 use aspen_backup::error::author::UPGRADE_ACTION;
 use aspen_backup::history::Count;

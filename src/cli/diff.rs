@@ -25,8 +25,8 @@ const CONTEXT_COUNT: usize = 3;
 /// remaining new lines as added. That diff is still correct, only longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints the difference between two values. `None` means that the key does not exist on that side. A pipe gets
-/// the changed lines even of JSON, because scripts read them.
+/// Prints the difference between two values. `None` means that the key does not exist on that side. A pipe
+/// gets the changed lines even of JSON, because scripts read them.
 pub(crate) fn print(
     terminal: &mut Terminal<'_>,
     old: Option<&[u8]>,

@@ -15,8 +15,8 @@ use clap::error::ErrorKind;
 use super::args::{Cli, Globals};
 
 /// Commands that are suggested without the user's connection flags, such as `--addr`, because each is meant
-/// for another node or another user. They do get `--context`: without it, they would change the cluster of the
-/// current context.
+/// for another node or another user. They do get `--context`: without it, they would change the cluster of
+/// the current context.
 const FOR_ELSEWHERE: [&str; 5] =
     ["client add", "member add-learner", "member remove", "member replace", "ticket new"];
 

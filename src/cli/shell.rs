@@ -200,8 +200,8 @@ impl Shell {
                     let command = Command::from_arg_matches(&typed).ok();
                     let logs_in = command.as_ref().is_some_and(Command::logs_in) && !names_caller(&typed);
                     let password = self.password.as_ref().filter(|_| logs_in);
-                    // The shell stays with its context, whatever becomes current meanwhile. Otherwise the prompt
-                    // would name the wrong cluster, and the password would go to it.
+                    // The shell stays with its context, whatever becomes current meanwhile. Otherwise the
+                    // prompt would name the wrong cluster, and the password would go to it.
                     let mut child = process::Command::new(program)
                         .args(self.kept_flags(&typed))
                         .args(words)

@@ -124,9 +124,9 @@ impl<'a> Undo<'a> {
         let source =
             chain.open(terminal, Some(revision.0), None, Part::Keys(&|key| selection.contains(key)))?;
         let before = Rows::of_backup(&source, selection)?;
-        // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer to
-        // different changes, because it is from another cluster, or from before a recovery gave this cluster a
-        // new ID.
+        // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer
+        // to different changes, because it is from another cluster, or from before a recovery gave this
+        // cluster a new ID.
         if before.cluster_id != self.client.cluster_id() {
             return Err(CliError::ForeignChain { path: chain.path.to_owned() });
         }
@@ -146,8 +146,8 @@ impl<'a> Undo<'a> {
         Ok(changes)
     }
 
-    /// Reads all changes from the start of the range up to the revision `newest`. A chain is some seconds behind,
-    /// so the cluster's history supplies the rest.
+    /// Reads all changes from the start of the range up to the revision `newest`. A chain is some seconds
+    /// behind, so the cluster's history supplies the rest.
     async fn authored_changes(&self, name: &AuthorName, newest: Revision) -> Result<AuthoredChanges, Error> {
         let (selection, last) = (&self.selection, self.revisions.last);
         let mut changes = AuthoredChanges::new(self.revisions, ByAuthor::new(name.clone()));

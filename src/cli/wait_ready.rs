@@ -1,8 +1,8 @@
 //! `aspen wait-ready`: polls a node until it is ready.
 //!
 //! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Other nodes,
-//! and nodes whose address the user gives, are polled at `/readyz`. Other commands ask that socket too, if they
-//! find the node's client port closed.
+//! and nodes whose address the user gives, are polled at `/readyz`. Other commands ask that socket too, if
+//! they find the node's client port closed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,8 @@ const POLL_TIMEOUT_MS: u64 = 10_000;
 /// short, because the node answers from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
 
-/// How long a failed command waits for the readiness socket. A node without a client port answers from memory.
+/// How long a failed command waits for the readiness socket. A node without a client port answers from
+/// memory.
 const EXPLAIN_TIMEOUT_MS: u64 = 2_000;
 
 /// Maximum size of the response that is read from the readiness socket. It is enough, because the reason why

@@ -59,7 +59,8 @@ impl KvClient {
         self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 
-    /// Gives the registered client `name` a new token, and ends its old one. The client keeps its permissions.
+    /// Gives the registered client `name` a new token, and ends its old one. The client keeps its
+    /// permissions.
     ///
     /// `token` is `aspentoken`, followed by 32 random bytes in lowercase hexadecimal. Save it before this
     /// call. If the outcome is unknown, call again with the same token.

@@ -260,8 +260,8 @@ impl Environment {
         self.builder_in_context(name, self.contexts()?.take(name)?)
     }
 
-    /// Like [`Self::builder_of`], but the client stays with its addresses, and errors name the context instead
-    /// of a variable.
+    /// Like [`Self::builder_of`], but the client stays with its addresses, and errors name the context
+    /// instead of a variable.
     fn builder_in_context(&self, name: &str, settings: Connection) -> Result<KvClientBuilder, ContextError> {
         self.builder_of(settings).map(KvClientBuilder::only_given_addresses).map_err(|error| {
             let reason = match error {

@@ -27,8 +27,8 @@ use super::messages::{AgentAnswer, LeaderAnswer};
 use super::operations::AGENT_ELECTION_WAIT_MS;
 use super::{bundle, operations, report};
 
-/// The shortest timeout for fetching one member's status report. In a local network, the cluster overview asks
-/// all members in parallel, and must be complete within a second.
+/// The shortest timeout for fetching one member's status report. In a local network, the cluster overview
+/// asks all members in parallel, and must be complete within a second.
 const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
 
 /// The longest timeout for a status report, which is the shortest election timeout of the profile `wan`.

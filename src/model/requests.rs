@@ -130,8 +130,8 @@ impl Request {
         self.ensure_no_conflict(Conflicting::AllDeletes)
     }
 
-    /// Like [`Self::ensure_distinct_keys`], with etcd's exception: a transaction may delete a range without an
-    /// end, and also put keys in it.
+    /// Like [`Self::ensure_distinct_keys`], with etcd's exception: a transaction may delete a range without
+    /// an end, and also put keys in it.
     ///
     /// # Errors
     ///

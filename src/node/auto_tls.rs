@@ -52,8 +52,8 @@ pub(crate) fn start(
     Ok(Tls::load(TlsSource { own: OwnCertificate::Issued(Arc::new(issued)), client_authorities })?)
 }
 
-/// Returns the hosts of `initial_cluster` that have led to this member. After a restart with another list, they
-/// still include the former one.
+/// Returns the hosts of `initial_cluster` that have led to this member. After a restart with another list,
+/// they still include the former one.
 fn recorded_hosts(metadata: &Metadata) -> Vec<String> {
     let own = metadata.roster().keys.into_iter().filter(|(_, key)| *key == metadata.public_key());
     own.filter_map(|(entry, _)| Some(HostName::of_member(&entry, 0).ok()?.host().to_owned())).collect()

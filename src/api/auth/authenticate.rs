@@ -38,8 +38,8 @@ pub(crate) struct Credentials {
     /// The client's own timeout for the request. It is read from the headers only for methods that need no
     /// credentials, such as logins.
     pub(crate) timeout: Option<Duration>,
-    /// Whether the client repeats a refused call on another member, as etcd's gRPC clients do. Like `timeout`,
-    /// it is set only for methods that need no credentials.
+    /// Whether the client repeats a refused call on another member, as etcd's gRPC clients do. Like
+    /// `timeout`, it is set only for methods that need no credentials.
     pub(crate) can_go_elsewhere: bool,
 }
 

@@ -41,7 +41,8 @@ const LISTED_LEASES_BATCH_COUNT: usize = 32;
 impl Caller {
     /// Adds to a write the auth revision (the version of users and roles) at which the caller was identified.
     /// The write is then refused if permissions change before it is applied. A write with the node's token
-    /// gets no revision, unless it came through a client's tunnel. The caller also becomes the write's author.
+    /// gets no revision, unless it came through a client's tunnel. The caller also becomes the write's
+    /// author.
     pub(crate) fn stamp(&self, write: impl Into<LoggedRequest>) -> LoggedRequest {
         let mut logged = write.into().by(self.author());
         let is_of_client = self.clients().next().is_some();

@@ -1,8 +1,8 @@
 //! Answers `etcdctl endpoint status`.
 //!
 //! The response has two fields that the released `StatusResponse` of `aspen-model` lacks, and that type
-//! cannot grow. So the response is declared again here, and `admission/elements.rs` adds the two fields to its
-//! descriptor.
+//! cannot grow. So the response is declared again here, and `admission/elements.rs` adds the two fields to
+//! its descriptor.
 
 use aspen_model::messages::etcdserverpb::StatusRequest;
 use aspen_model::{NodeState, ResponseHeader, Role};

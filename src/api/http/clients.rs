@@ -143,8 +143,8 @@ pub(crate) async fn rotate(
     Ok(Json(json!({ "rotated": name })))
 }
 
-/// Logs a rotation. It is refused if the sender's own permissions end before it is applied, so that the holder
-/// of a stolen token cannot slip in a rotation after the one that ends that token.
+/// Logs a rotation. It is refused if the sender's own permissions end before it is applied, so that the
+/// holder of a stolen token cannot slip in a rotation after the one that ends that token.
 async fn write_rotation(etcd: Etcd, caller: Caller, logged: LoggedRequest) -> Result<(), Refusal> {
     let caller = etcd.authorize(Policy::OPERATION, caller.credentials()).await?;
     match etcd.api.kv.write(caller.stamp(logged)).await?.reply.outcome {

@@ -1,4 +1,5 @@
-//! The HTTP handlers that list past changes of keys and their authors, and convert between times and revisions.
+//! The HTTP handlers that list past changes of keys and their authors, and convert between times and
+//! revisions.
 
 use std::sync::Arc;
 

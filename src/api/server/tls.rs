@@ -140,8 +140,8 @@ impl Tls {
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
-    /// Reports the host names that programs may use, but that the certificate of `auto_tls` lacks. `node` names
-    /// this member.
+    /// Reports the host names that programs may use, but that the certificate of `auto_tls` lacks. `node`
+    /// names this member.
     pub fn missing_names(&self, node: &str) -> Vec<Finding> {
         match &self.0.source.own {
             OwnCertificate::Issued(issued) => issued.missing_names(node),

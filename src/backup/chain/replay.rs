@@ -36,7 +36,8 @@ pub struct Change<'c> {
     pub number: u64,
     /// When the change was written. It is `None` if the change file does not record the times of its changes.
     pub time_ms: Option<u64>,
-    /// The revision's author, as [`aspen_model::Author::from_bytes`] reads it. It is empty if the file has none.
+    /// The revision's author, as [`aspen_model::Author::from_bytes`] reads it. It is empty if the file has
+    /// none.
     pub author: &'c [u8],
     pub key: &'c [u8],
     /// The new row, or `None` for a delete.

@@ -32,7 +32,8 @@ impl Authors {
         Self { spans: VecDeque::new(), through }
     }
 
-    /// Reads the authors after the revision `after`, for a chain that ends at `end` and can advance to `reach`.
+    /// Reads the authors after the revision `after`, for a chain that ends at `end` and can advance to
+    /// `reach`.
     pub(super) async fn read(
         client: &KvClient,
         after: Revision,

@@ -126,8 +126,8 @@ impl<'j> Job<'j> {
         Ok((poll, clock))
     }
 
-    /// Reports to the cluster that the chain is restorable up to `behind` ago, or not at all if a restore would
-    /// not find it. An error is ignored: if the problem persists, the next poll fails with it too.
+    /// Reports to the cluster that the chain is restorable up to `behind` ago, or not at all if a restore
+    /// would not find it. An error is ignored: if the problem persists, the next poll fails with it too.
     pub(super) async fn report(&self, behind: Duration) {
         let behind = if self.is_hidden.get() { Duration::MAX } else { behind };
         self.settings.client.report_backup_chain(behind).await.ok();

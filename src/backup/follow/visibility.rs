@@ -1,7 +1,7 @@
 //! Checks that a restore would find the chain that is being written.
 //!
-//! The scrub lists the chain by its name, whereas a restore searches the whole directory. Some stores end such
-//! a search early and without an error, when it meets many deleted names of a versioned bucket.
+//! The scrub lists the chain by its name, whereas a restore searches the whole directory. Some stores end
+//! such a search early and without an error, when it meets many deleted names of a versioned bucket.
 //!
 //! # Invariants
 //!

@@ -205,7 +205,8 @@ impl Writer {
     }
 
     /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster,
-    /// also for the authors of its new revisions. If the poll fails or is slow, the changes received so far may be stored in a provisional file.
+    /// also for the authors of its new revisions. If the poll fails or is slow, the changes received so far
+    /// may be stored in a provisional file.
     async fn poll(&mut self, job: &Job<'_>) -> Result<Poll, Halt> {
         let complete_at = self.complete_at.take();
         let from = self.tail.first_to_poll();

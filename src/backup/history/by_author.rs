@@ -124,8 +124,8 @@ impl ByAuthor {
         is_selected
     }
 
-    /// Returns the one author whose changes were selected, or `None` if no change was. It must be asked before
-    /// the selection is used.
+    /// Returns the one author whose changes were selected, or `None` if no change was. It must be asked
+    /// before the selection is used.
     pub fn author(&self) -> Result<Option<&Author>, AuthorError> {
         let name = self.name.to_string();
         match self.found.len() {

@@ -116,7 +116,8 @@ pub struct Tally {
     /// The author whose changes an undo by author takes back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub author: Option<Author>,
-    /// The changes that an undo by author has left in place because their author is unknown, if there are any.
+    /// The changes that an undo by author has left in place because their author is unknown, if there are
+    /// any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_authors: Option<Count>,
 }

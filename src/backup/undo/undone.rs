@@ -33,8 +33,8 @@ impl LaterWrite {
 /// What the changes of one key mean for an undo. A row with version 0 is a delete.
 #[derive(prost::Message)]
 pub(super) struct Undone {
-    /// The change just before the first selected one, if it lies inside the range. The undo restores that row,
-    /// and otherwise the row from before the range.
+    /// The change just before the first selected one, if it lies inside the range. The undo restores that
+    /// row, and otherwise the row from before the range.
     #[prost(message, optional, tag = "1")]
     pub(super) preceding: Option<KeyValue>,
     /// The last of the selected changes that follow each other directly.
@@ -43,8 +43,8 @@ pub(super) struct Undone {
     /// The first change after a selected one that is not selected itself.
     #[prost(message, optional, tag = "3")]
     pub(super) later: Option<LaterWrite>,
-    /// Whether the key's newest change is a selected one after `later`, and the key then differs from what the
-    /// last other write left.
+    /// Whether the key's newest change is a selected one after `later`, and the key then differs from what
+    /// the last other write left.
     #[prost(bool, tag = "4")]
     pub(super) has_replaced_other: bool,
 }
@@ -101,8 +101,8 @@ impl LastChanges {
     }
 }
 
-/// Collects the changes for an undo by author. It needs all changes from the start of the range until now, but
-/// the values only inside the range.
+/// Collects the changes for an undo by author. It needs all changes from the start of the range until now,
+/// but the values only inside the range.
 pub struct AuthoredChanges {
     revisions: Revisions,
     /// It has seen only the changes inside the range.

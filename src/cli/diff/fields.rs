@@ -13,8 +13,8 @@ const PATH_MAX_BYTES: usize = 256;
 
 type Rows = Vec<(ChangeTag, String)>;
 
-/// Returns a row `PATH: VALUE` for the old and for the new value of each changed field. There are no rows unless
-/// both values are objects or both are arrays, and none if they differ only in their layout.
+/// Returns a row `PATH: VALUE` for the old and for the new value of each changed field. There are no rows
+/// unless both values are objects or both are arrays, and none if they differ only in their layout.
 pub(super) fn changed(old: &[u8], new: &[u8]) -> Rows {
     let mut rows = Rows::new();
     if let [Ok(old), Ok(new)] = [old, new].map(serde_json::from_slice::<&RawValue>) {

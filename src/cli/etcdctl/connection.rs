@@ -152,8 +152,8 @@ impl Connection {
         Some(format!("{}{words}", user.unwrap_or_default()))
     }
 
-    /// Parses the collected flag values as `aspen`'s global flags, with defaults from variables and the context.
-    /// Returns `None` if they are invalid.
+    /// Parses the collected flag values as `aspen`'s global flags, with defaults from variables and the
+    /// context. Returns `None` if they are invalid.
     fn globals(&self) -> Option<Globals> {
         let mut values = self.values.clone();
         // If a certificate flag is given, `etcdctl` uses TLS even for an endpoint without a scheme. Add

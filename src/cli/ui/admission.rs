@@ -6,8 +6,8 @@
 //!
 //! # Invariants
 //!
-//! A request is admitted only if the user who runs this process has sent it, and no page of another origin has
-//! caused it. A user who cannot be identified is refused.
+//! A request is admitted only if the user who runs this process has sent it, and no page of another origin
+//! has caused it. A user who cannot be identified is refused.
 
 use std::net::SocketAddr;
 

@@ -40,8 +40,8 @@ async fn in_history(
     args: &UndoArgs,
 ) -> Result<(Option<Revision>, Option<Revision>), CliError> {
     let before = match past::revision(client, None, args.since).await {
-        // A period may begin before the cluster did. If a part of it was compacted instead, the undo would miss
-        // changes, so it fails: here with the earliest time, or else when it reads the keys.
+        // A period may begin before the cluster did. If a part of it was compacted instead, the undo would
+        // miss changes, so it fails: here with the earliest time, or else when it reads the keys.
         Err(error) if error.body().code == "time_too_old" => {
             if client.status().await.is_ok_and(|status| status.compacted_revision > EMPTY) {
                 return Err(error);

@@ -178,8 +178,8 @@ extensible! {
     pub struct PastChangeForm {
         /// The revision that made the change.
         pub revision: u64,
-        /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the time
-        /// is unknown.
+        /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the
+        /// time is unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub time_ms: Option<u64>,
         /// Whether the change was a put or a delete.

@@ -95,11 +95,12 @@ impl RevisionHistory {
         Ok((RevisionTimesForm { spans, more, revision, now_ms }, share))
     }
 
-    /// Returns one page of the authors of the revisions from `from` to `to`, and the reservation of its memory.
+    /// Returns one page of the authors of the revisions from `from` to `to`, and the reservation of its
+    /// memory.
     ///
     /// # Errors
-    /// [`KvError::ClusterVersion`] below cluster version 6, `RepliesFull` if memory stays short, and the errors
-    /// of a linearizable read.
+    /// [`KvError::ClusterVersion`] below cluster version 6, `RepliesFull` if memory stays short, and the
+    /// errors of a linearizable read.
     pub async fn authors(
         &self,
         from: Revision,

@@ -2,8 +2,9 @@
 //!
 //! A row holds a range of revisions as runs. A run is the distance of its first revision from the row's
 //! first, and its author with a length before it. It lasts until the next run, and an empty author is
-//! unknown. The newest row has a fixed key. Once it is full, it moves to a key that ends in its last revision.
-//! If the client `a` made revisions 2 and 3, the author of 4 is unknown, and a lease expired at 5, the row is:
+//! unknown. The newest row has a fixed key. Once it is full, it moves to a key that ends in its last
+//! revision. If the client `a` made revisions 2 and 3, the author of 4 is unknown, and a lease expired at 5,
+//! the row is:
 //!
 //! ```text
 //! "who"  Extent { first: 2, last: 5, newest_at: 6 }  00 02 01 61  02 00  03 01 06

@@ -20,7 +20,8 @@ pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     }
 }
 
-/// Whether [`for_each`] can list the descriptors now. It cannot without `/proc`, or at the limit on open files.
+/// Whether [`for_each`] can list the descriptors now. It cannot without `/proc`, or at the limit on open
+/// files.
 pub(crate) fn can_list() -> bool {
     // It needs two descriptors: one for the listing, and one for a duplicate.
     std::fs::read_dir("/proc/self/fd").is_ok_and(|_listing| std::fs::read_dir("/proc/self/fd").is_ok())

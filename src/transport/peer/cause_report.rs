@@ -96,8 +96,8 @@ fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
 }
 
 /// Returns the known reasons why the peer `node_id` cannot be reached. Returns `None` if a connection to the
-/// peer is open, or if its last dial did not find it unreachable. While the dials to the peer pause, the probes
-/// do too, and the `earlier` causes are returned.
+/// peer is open, or if its last dial did not find it unreachable. While the dials to the peer pause, the
+/// probes do too, and the `earlier` causes are returned.
 async fn of_peer(dialer: &Dialer, node_id: NodeId, earlier: Option<Vec<Cause>>) -> Option<Vec<Cause>> {
     dialer.links.failures.lost_for(node_id)?;
     let info = dialer.book().to_dial(node_id)?.info;

@@ -158,8 +158,8 @@ impl Server {
         })
     }
 
-    /// Whether a dial is meant for another known node, whose address this node has taken over. Any answer, even
-    /// a refusal, would fail that dial before the other node can answer at its new address.
+    /// Whether a dial is meant for another known node, whose address this node has taken over. Any answer,
+    /// even a refusal, would fail that dial before the other node can answer at its new address.
     fn is_for_another_node(&self, incoming: &Incoming) -> bool {
         let own = CalleeHint::of(self.dialer.endpoint.iroh.id().as_bytes());
         CalleeHint::read(incoming).filter(|hint| *hint != own).is_some_and(|hint| {

@@ -5,7 +5,8 @@
 //!
 //! - The wall clock decides only once, after it has had time to be set. A later jump of the clock changes no
 //!   age.
-//! - History is only as old as a majority of the voters' clocks says, so one clock that is ahead ages nothing.
+//! - History is only as old as a majority of the voters' clocks says, so one clock that is ahead ages
+//!   nothing.
 //! - Revisions that are written after the node has first caught up get no age from here. Their stored times
 //!   may come from a clock that was not set yet.
 

@@ -138,9 +138,9 @@ impl DialGate {
                 }
             }
             drop(paused_until);
-            // While the peer has a connection, iroh dials only that connection's address. But even a cancelled
-            // dial sends one more packet. So no dial begins if the peer may be dead, and its connections about
-            // to end.
+            // While the peer has a connection, iroh dials only that connection's address. But even a
+            // cancelled dial sends one more packet. So no dial begins if the peer may be dead, and its
+            // connections about to end.
             let dial_if_alive = async {
                 self.answers_ping(peer).await;
                 self.dial_without(dial, &withheld).await
@@ -235,8 +235,8 @@ impl DialGate {
     }
 }
 
-/// Whether some node has answered a dial, even if with a refusal or with another key. The dials to such a node
-/// must not pause, because their errors tell the operator what runs there.
+/// Whether some node has answered a dial, even if with a refusal or with another key. The dials to such a
+/// node must not pause, because their errors tell the operator what runs there.
 fn was_answered(dialed: &Dialed) -> bool {
     match dialed {
         Ok(_) => true,

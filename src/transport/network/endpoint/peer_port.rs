@@ -1,8 +1,8 @@
 //! Notices that a UDP socket of the endpoint has vanished.
 //!
-//! When the machine's addresses change, iroh 1.4.1 closes its sockets and binds them again. It tries that only
-//! once for each change (n0-computer/iroh#4289), and goes on without a socket if the attempt fails. No call
-//! makes it try again, so only a restart of the node opens the port.
+//! When the machine's addresses change, iroh 1.4.1 closes its sockets and binds them again. It tries that
+//! only once for each change (n0-computer/iroh#4289), and goes on without a socket if the attempt fails. No
+//! call makes it try again, so only a restart of the node opens the port.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -15,17 +15,19 @@ use crate::network::open_sockets;
 /// Pause between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A socket counts as vanished after this many checks in a row. That leaves iroh the time to notice an address
-/// that has returned.
+/// A socket counts as vanished after this many checks in a row. That leaves iroh the time to notice an
+/// address that has returned.
 const CHECKS_COUNT: u32 = 5;
 
-/// Waits until a socket of `iroh` stays closed although the machine has its address, and returns that address.
+/// Waits until a socket of `iroh` stays closed although the machine has its address, and returns that
+/// address.
 pub(crate) async fn vanished(iroh: Endpoint) -> SocketAddr {
     let bound = iroh.bound_sockets();
     let count_changes = || iroh.metrics().socket.actor_link_change.get();
     let (mut checked_changes, mut missing_count) = (0, 0);
     loop {
-        // iroh counts a change before it replaces the sockets, so pause between reading the count and the check.
+        // iroh counts a change before it replaces the sockets, so pause between reading the count and the
+        // check.
         let changes = count_changes();
         aspen_raft::ticks::pause(CHECK_INTERVAL).await;
         // A check visits every descriptor of the process, so none is made while nothing has changed.

@@ -28,8 +28,8 @@ const CHECK_INTERVAL_MS: u64 = 5_000;
 type Paths = BTreeSet<(String, bool)>;
 
 /// Periodically opens a short-lived connection to each node whose connections use different paths. The new
-/// connection makes iroh retry the direct path on the relayed ones. Also replaces connections that are running
-/// out of QUIC path IDs. The future never completes.
+/// connection makes iroh retry the direct path on the relayed ones. Also replaces connections that are
+/// running out of QUIC path IDs. The future never completes.
 pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut draining = Draining::default();
@@ -54,7 +54,8 @@ fn paths_of(connections: Vec<PeerConnection>) -> Paths {
 }
 
 /// Whether connections with these `paths` need a dial. `working` has the paths of the last check, unless its
-/// dial has failed. Nodes with several networks may use two direct paths permanently, so those are tested once.
+/// dial has failed. Nodes with several networks may use two direct paths permanently, so those are tested
+/// once.
 fn needs_dial(paths: &Paths, working: Option<&Paths>) -> bool {
     let direct_count = paths.iter().filter(|(_, is_relayed)| !is_relayed).count();
     let is_left_on_relay = direct_count > 0 && direct_count < paths.len();

@@ -1,4 +1,5 @@
-//! Tells the transport whether this node has a quorum. Only with one does it pause its dials to a dead member.
+//! Tells the transport whether this node has a quorum. Only with one does it pause its dials to a dead
+//! member.
 
 use std::time::Duration;
 

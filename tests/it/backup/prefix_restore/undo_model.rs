@@ -1,8 +1,8 @@
 //! Mixes random transactions with random undos, and compares each undo with a model.
 //!
 //! The undos become part of the history, so later ones cover them too. Some are held before their write while
-//! another client writes. Meanwhile, two holders take and release a lock. Two clients send the transactions, and
-//! some undos cover only one author.
+//! another client writes. Meanwhile, two holders take and release a lock. Two clients send the transactions,
+//! and some undos cover only one author.
 
 use std::collections::{BTreeMap, BTreeSet};
 

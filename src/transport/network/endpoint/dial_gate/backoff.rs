@@ -1,8 +1,8 @@
 //! Pauses the dials to a peer that has not answered for long, while the cluster works without that peer.
 //!
-//! Many tasks dial a dead member, each packet of a dial has 1,200 bytes, and iroh sends it to every address that
-//! the member has had. So from `PERIOD` after its first unanswered dial on, a peer is dialed only in the last
-//! `WINDOW` of each period. iroh forgets the old addresses in the first pause.
+//! Many tasks dial a dead member, each packet of a dial has 1,200 bytes, and iroh sends it to every address
+//! that the member has had. So from `PERIOD` after its first unanswered dial on, a peer is dialed only in the
+//! last `WINDOW` of each period. iroh forgets the old addresses in the first pause.
 //!
 //! # Invariants
 //!

@@ -1,13 +1,13 @@
 //! Decides from the addresses that iroh remembers for a peer whether a dial fits into the send buffer.
 //!
-//! An address is local if it lies in the range of one of this machine's networks. Two homes often use the same
-//! private range, so a local address may belong to a peer that only NAT or a relay leads to.
+//! An address is local if it lies in the range of one of this machine's networks. Two homes often use the
+//! same private range, so a local address may belong to a peer that only NAT or a relay leads to.
 //!
 //! # Invariants
 //!
 //! iroh is given at most `UNPROBED_LOCAL_MAX_COUNT` local addresses of a peer at which that peer has not
-//! answered. So only a peer that has really been on a local network has to answer a probe before a dial, and a
-//! probe can reach it there. The exceptions are a peer that has since left for another site, and a firewall
+//! answered. So only a peer that has really been on a local network has to answer a probe before a dial, and
+//! a probe can reach it there. The exceptions are a peer that has since left for another site, and a firewall
 //! that admits only packets from the peer port.
 
 use std::collections::BTreeSet;
