@@ -1,5 +1,6 @@
 //! TLS on the client port.
 
+mod authors;
 mod chains;
 mod expiry;
 mod from_the_secret;

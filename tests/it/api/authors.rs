@@ -91,8 +91,9 @@ async fn every_way_to_write_names_its_author_on_every_member() {
     });
     wait_until("the key has expired", || follower.value("short").is_none());
 
-    println!("phase: a member crashes, and another joins");
+    println!("phase: a member is defragmented and crashes, and another joins");
     drop(tunnel);
+    follower.aspen("node compact-files 1");
     cluster.nodes[0].kill();
     cluster.nodes[0].start_serving();
     cluster.join(3).await;
