@@ -20,8 +20,9 @@ use crate::middleware::Kind;
 use crate::middleware::stream_end::until;
 use crate::refusal::Refusal;
 
-/// Maximum number of attempts at a request. It is retried if users or roles change while it runs.
-const OUTDATED_MAX_COUNT: usize = 3;
+/// Maximum number of attempts at a request. It is retried if users, roles or clients change while it runs.
+/// Each failed attempt means that another such change has succeeded, so this many of them can run at once.
+const OUTDATED_MAX_COUNT: usize = 64;
 
 /// The request types of unary methods that never write. A unary method that is not listed is assumed to
 /// write.
