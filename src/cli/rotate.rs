@@ -6,6 +6,8 @@
 //! # Invariants
 //!
 //! - Whichever token the cluster accepts is in a file, at every moment.
+//! - A saved token is sent again only if it is valid, or the token that it is to replace still is. Otherwise
+//!   another rotation may have ended it, and sending it would make it valid again.
 //! - A token file is replaced only if it held the token of this client.
 //! - A context's token is not checked at addresses that the context does not list, because that sends it.
 
@@ -47,7 +49,10 @@ impl Rotation<'_> {
             self.client.health().await?;
         }
         let file = TokenFile::open(&path, name, self.client.cluster_id()).map_err(unwritable)?;
-        let is_resumed = file.pending.exists();
+        if let Some(context) = self.foreign_context(&file.path) {
+            return Err(RotateError::OfOtherContext { context, path: file.path }.into());
+        }
+        let is_resumed = self.can_resume(&file).await?;
         if !is_resumed {
             self.ensure_replaceable(&file.path).await?;
             file.save_pending(&generate_client_token().0).map_err(unwritable)?;
@@ -95,10 +100,17 @@ impl Rotation<'_> {
             .ok()
     }
 
-    async fn ensure_replaceable(&self, path: &Path) -> Result<(), CliError> {
-        if let Some(context) = self.foreign_context(path) {
-            return Err(RotateError::OfOtherContext { context, path: path.to_owned() }.into());
+    /// Whether an earlier run has left a token that may be sent again. The old token is checked first,
+    /// because a delayed request of that run can make the pending token valid between the two checks.
+    async fn can_resume(&self, file: &TokenFile) -> Result<bool, CliError> {
+        if !file.pending.exists() {
+            return Ok(false);
         }
+        Ok(file.predates_pending() && self.holds_current_token(&file.path).await?
+            || self.holds_current_token(&file.pending).await?)
+    }
+
+    async fn ensure_replaceable(&self, path: &Path) -> Result<(), CliError> {
         if path.symlink_metadata().is_err() || self.holds_current_token(path).await? {
             return Ok(());
         }

@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //!
-//! A pending file is complete and durable from the moment it has its name, and is never overwritten.
+//! A pending file is complete and durable from the moment it has its name.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
@@ -42,7 +42,15 @@ impl TokenFile {
         Ok(Self { path, pending, directory })
     }
 
-    /// Writes the pending file, with the owner and the mode of the file that it will replace.
+    /// Whether the token file was already there when the pending file was made. If it was copied here later,
+    /// it may hold the successor of the pending token.
+    pub fn predates_pending(&self) -> bool {
+        let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified());
+        matches!((modified(&self.path), modified(&self.pending)), (Ok(old), Ok(pending)) if old <= pending)
+    }
+
+    /// Writes the pending file, with the owner and the mode of the file that it will replace. An earlier
+    /// pending file is overwritten.
     pub fn save_pending(&self, token: &str) -> io::Result<()> {
         let mut draft = NamedTempFile::new_in(self.path.parent().expect("the file is in a directory"))?;
         draft.write_all(format!("{token}\n").as_bytes())?;
@@ -51,7 +59,7 @@ impl TokenFile {
             draft.as_file().set_permissions(old.permissions())?;
         }
         draft.as_file().sync_all()?;
-        draft.persist_noclobber(&self.pending)?;
+        draft.persist(&self.pending)?;
         self.directory.sync_all()
     }
 

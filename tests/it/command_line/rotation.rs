@@ -146,6 +146,60 @@ fn an_administrator_rotates_its_own_token_through_every_interruption() {
 }
 
 #[test]
+fn a_repeated_rotation_never_revives_a_token_that_another_has_ended() {
+    let laptop = Laptop::new();
+    let node = laptop.cluster("home", &[]);
+    let proxy = Proxy::to(node.http());
+    laptop.says(&format!("context add slow --addr {} --token-file home.token", proxy.addr));
+    laptop.says("context use home");
+    laptop.says("client add app --token --out app");
+    for (directory, is_copied) in [("app", false), ("app", true), ("new", false)] {
+        *proxy.fault.lock().unwrap() = Some(Fault::HoldReply);
+        let rotate = format!("client rotate app --out {directory}");
+        let mut rotating = laptop.command(&format!("--context slow {rotate}")).spawn().unwrap();
+        wait_until("the fault happens", || proxy.fault.lock().unwrap().is_none());
+        rotating.kill().unwrap();
+        rotating.wait().unwrap();
+        let mut paths = fs::read_dir(laptop.path(directory)).unwrap().map(|file| file.unwrap().path());
+        fs::copy(paths.find(|path| path.extension().is_some()).unwrap(), laptop.path("ended")).unwrap();
+        laptop.says("--token-file ended put a 1");
+        laptop.says("client rotate app --out other");
+
+        let token = laptop.path(&format!("{directory}/token"));
+        if is_copied {
+            fs::copy(laptop.path("other/token"), token).unwrap();
+        } else if token.exists() {
+            laptop.ends(&rotate, 2, "does not hold the current token");
+            fs::remove_file(token).unwrap();
+        }
+        laptop.says(&rotate);
+        assert_eq!(files(&laptop, directory), 1);
+        laptop.ends("--token-file ended put a 1", 4, "");
+        laptop.says(&format!("--token-file {directory}/token put a 1"));
+        fs::remove_file(laptop.path("other/token")).unwrap();
+    }
+}
+
+#[test]
+fn many_clients_are_rotated_at_once() {
+    let laptop = Laptop::new();
+    let _node = laptop.cluster("home", &[]);
+    laptop.says("context use home");
+    for command in ["add NAME --token", "rotate NAME"] {
+        thread::scope(|scope| {
+            for name in (0..20).map(|number| format!("app{number}")) {
+                let line = format!("client {command} --out NAME").replace("NAME", &name);
+                let laptop = &laptop;
+                scope.spawn(move || laptop.says(&line));
+            }
+        });
+    }
+    for number in 0..20 {
+        laptop.says(&format!("--token-file app{number}/token put a 1"));
+    }
+}
+
+#[test]
 fn below_version_6_the_printed_commands_replace_the_client() {
     let laptop = Laptop::new();
     let _node = laptop.cluster("home", &["--cluster-version-max", "5"]);
