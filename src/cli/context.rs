@@ -17,7 +17,7 @@ use aspen_client::environment::context::{Connection, Contexts, NONE};
 use aspen_client::environment::{self, Environment};
 use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
-use aspen_client::{BuildError, ContextError};
+use aspen_client::{Address, BuildError, ContextError};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -108,7 +108,13 @@ fn checked(mut context: Connection) -> Result<Connection, CliError> {
         Environment::of_process().read_password(path)?;
     }
     let Connection { ca_cert, cert, cert_key, .. } = context.clone();
+    let is_for_tls = ca_cert.is_some() || cert.is_some();
     Connector::new(&environment::tls_files(ca_cert, cert, cert_key), &[]).map_err(BuildError::from)?;
+    // The token would be sent in clear text before the member could say that it requires TLS.
+    let is_plain = |address: &&Address| address.to_string().starts_with("http://");
+    if let Some(address) = context.addr.iter().find(is_plain).filter(|_| is_for_tls) {
+        return Err(ContextCommandError::WithoutTls { address: address.clone() }.into());
+    }
     Ok(context)
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use aspen_client::{ContextError, printable};
+use aspen_client::{Address, ContextError, printable};
 
 use super::CliError;
 
@@ -15,6 +15,8 @@ pub(crate) enum ContextCommandError {
     NoAddress,
     #[error("a context has either a token or a user; nothing was saved")]
     TwoLogins,
+    #[error("the context has a certificate or a CA, but {address} is without TLS; nothing was saved")]
+    WithoutTls { address: Address },
     #[error("found no regular file at {}; nothing was saved", printable::secret_path(path))]
     NotAFile { path: PathBuf },
     #[error("the context {name} already exists; nothing was saved")]
@@ -40,6 +42,7 @@ impl ContextCommandError {
             }
             Self::NoAddress => ("no_address", "pass the addresses of all members with --addr"),
             Self::TwoLogins => ("bad_input", "leave out --token-file or --user"),
+            Self::WithoutTls { .. } => ("bad_input", "begin each address with https://"),
             Self::NotAFile { .. } => {
                 ("bad_input", "pass the path of a file that stays, because each command reads it again")
             }

@@ -163,11 +163,13 @@ fn contexts_are_checked_and_saved_privately_and_no_concurrent_change_is_lost() {
     laptop.ends("context list", 0, "there are no contexts");
     laptop.write("token", "a-made-up-token-0123456789");
     laptop.write("empty", "");
+    laptop.write("ca.pem", include_str!("../../fixtures/authority.pem"));
     for (flags, part) in [
         ("ASPEN_ADDR=a", "needs the flag --addr"),
         ("--addr a --token-file missing", "no regular file at missing"),
         ("--addr a --token-file empty", "the token has 0 bytes"),
         ("--addr a --ca-cert empty", "no certificate"),
+        ("--addr https://a,b --ca-cert ca.pem", "http://b:4600 is without TLS"),
         ("--addr a --token-file token --user ann", "either a token or a user"),
         ("--addr a --user ann:secret", "a password does not belong"),
         ("--addr a --password-file token", "no user was given"),
