@@ -62,6 +62,9 @@ const PASSED_HEADERS: [&str; 8] = [
 /// home`.
 const COMMAND_HEADER: &str = "aspen-command";
 
+const RESTART_ACTION: &str =
+    "if you have changed your token or password, restart `aspen ui --serve`, which reads them at its start";
+
 type Answer = Response<Either<Incoming, Full<Bytes>>>;
 
 pub(super) struct Proxy {
@@ -142,6 +145,7 @@ impl Proxy {
                 return error_answer(StatusCode::UNAUTHORIZED, error);
             }
         };
+        let has_own_token = token.is_some();
         match Box::pin(self.client.relay(head.method.clone(), target, token, body)).await {
             Ok(mut answer) => {
                 let received = std::mem::take(answer.headers_mut());
@@ -156,6 +160,9 @@ impl Proxy {
                 let status = status_of(&error);
                 let mut body = CliError::Client(error).body();
                 body.action = self.reach.complete(&body.action);
+                if status == StatusCode::UNAUTHORIZED && !has_own_token {
+                    body.action = format!("{RESTART_ACTION}. Otherwise {}", body.action);
+                }
                 error_answer(status, body)
             }
         }
