@@ -128,8 +128,10 @@ impl ByAuthor {
     /// before the selection is used.
     pub fn author(&self) -> Result<Option<&Author>, AuthorError> {
         let name = self.name.to_string();
+        // The cluster's own writes are never hidden.
+        let is_public = [AuthorKind::Expiry, AuthorKind::Restore].map(|kind| self.name.matches(&kind.into()));
         match self.found.len() {
-            0 if self.has_hidden => Err(AuthorError::Hidden { name }),
+            0 if self.has_hidden && !is_public.contains(&true) => Err(AuthorError::Hidden { name }),
             0 | 1 => Ok(self.found.first()),
             _ => {
                 let choices = self.found.iter().map(|author| AuthorName::from(author).to_string()).collect();
@@ -186,5 +188,6 @@ mod tests {
         for text in ["other", "hidden"] {
             assert!(matches!(select(text, &authors), Err(AuthorError::Hidden { .. })), "{text}");
         }
+        assert_eq!(select("expiry", &authors).unwrap(), None);
     }
 }
