@@ -53,7 +53,8 @@ pub(super) async fn run(
     }
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await;
     let current = current.map_err(|error| explain(error.into(), args.revisions, &args))?;
-    let revisions = period::revisions(client, terminal, chain.as_ref(), &args, current.revision()).await?;
+    let revisions = period::revisions(client, terminal, chain.as_ref(), &args, current.revision()).await;
+    let revisions = revisions.map_err(|error| explain(error, None, &args))?;
     let undo = Undo { client, chain, selection, revisions };
     let plan = Box::pin(undo.plan(terminal, current, &args)).await;
     let mut plan = plan.map_err(|error| explain(error, Some(revisions), &args))?;
@@ -177,6 +178,9 @@ fn explain(error: CliError, revisions: Option<Revisions>, args: &UndoArgs) -> Cl
         CliError::Client(error) if error.code() == "compacted" && is_by_author_from_chain => UNTIL_NOW_ACTION,
         CliError::Backup(Error::RevisionsMissing { .. }) if is_by_author_from_chain => UNTIL_NOW_ACTION,
         CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,
+        CliError::Client(error) if error.code() == "time_too_old" && args.backup.is_none() => {
+            HISTORY_GONE_ACTION
+        }
         CliError::Client(error) if error.code() == "permission_denied" => PERMISSION_ACTION,
         CliError::Backup(Error::Chain(SingleBackup { .. } | NotCovered { .. } | Broken { .. })) => {
             CHAIN_ACTION

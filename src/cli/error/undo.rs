@@ -10,7 +10,9 @@ use crate::output::readable;
 
 const RANGE_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients";
 
-const AUTHOR_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others. If the later write is by the same author, stop that program, and extend the range or the period";
+const AUTHOR_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others";
+
+const SAME_AUTHOR_ACTION: &str = "stop that program, and extend the range or the period. Or add --skip-changed to keep the listed keys and undo the others";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UndoError {
@@ -18,7 +20,7 @@ pub(crate) enum UndoError {
     NoChange { revisions: Revisions },
     #[error("found no change of the selected keys by {name} in {}; nothing was changed", revisions.describe())]
     NoChangeBy { name: String, revisions: Revisions },
-    #[error("the period has no revisions; nothing was changed")]
+    #[error("the period has no revisions, or --until is before --since; nothing was changed")]
     EmptyPeriod,
     #[error("a later write has changed {} of this undo, starting with {}; nothing was changed", key_count(.0.count), .0.first())]
     ChangedSince(Box<Refusal>),
@@ -33,7 +35,7 @@ pub(crate) struct Refusal {
     key: String,
     /// The write for which the first key was kept. It is `None` if the history could not be read.
     pub(crate) later: Option<LaterWrite>,
-    is_by_author: bool,
+    action: &'static str,
 }
 
 impl Refusal {
@@ -56,8 +58,13 @@ pub(crate) fn describe(write: &LaterWrite) -> String {
 impl UndoError {
     /// The error of a plan that has refused `count` keys, starting with `key`.
     pub(crate) fn refusal(plan: &Plan, count: u64, key: &[u8]) -> Self {
-        let (later, is_by_author) = (plan.refused_by.clone(), plan.tally.author.is_some());
-        let refusal = Box::new(Refusal { count, key: readable(key), later, is_by_author });
+        let later = plan.refused_by.clone();
+        let action = match &plan.tally.author {
+            None => RANGE_ACTION,
+            author if *author == later.as_ref().and_then(LaterWrite::author) => SAME_AUTHOR_ACTION,
+            Some(_) => AUTHOR_ACTION,
+        };
+        let refusal = Box::new(Refusal { count, key: readable(key), later, action });
         if plan.tally.writes == 0 { Self::ChangedSince(refusal) } else { Self::ChangedMeanwhile(refusal) }
     }
 
@@ -67,9 +74,7 @@ impl UndoError {
             Self::NoChangeBy { .. } | Self::EmptyPeriod => {
                 ("no_such_key", "find the author and the revisions with `aspen history --summary`")
             }
-            Self::ChangedSince(refusal) => {
-                ("changed_since", if refusal.is_by_author { AUTHOR_ACTION } else { RANGE_ACTION })
-            }
+            Self::ChangedSince(refusal) => ("changed_since", refusal.action),
             Self::ChangedMeanwhile(_) => ("changed_meanwhile", "see `aspen history` for those keys"),
         };
         let mut body = ErrorBody::new(code, self.to_string(), action);
