@@ -91,7 +91,11 @@ impl ControlHandler for Agent {
     }
 
     fn setup(&self) -> Setup {
-        self.host.setup(&self.dialer.endpoint.own_peer().info.addresses)
+        let mut setup = self.host.setup(&self.dialer.endpoint.own_peer().info.addresses);
+        if let Some(nat) = &mut setup.nat {
+            nat.named.retain(|key| self.dialer.book().has_working_name(key));
+        }
+        setup
     }
 
     async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm> {

@@ -15,7 +15,7 @@ use aspen_model::{NodeId, Severity};
 use super::setup::{BehindNat, Setup};
 use super::topology::{Node, Outage, Topology};
 
-const ACTION: &str = "give each of them a dynamic DNS name, put that name into its `addresses` in `peers` on all members, and reload them. Their routers must keep or forward the UDP port of iroh_addr. A second relay, on another machine, helps too. See docs/operating/three-sites.md";
+const ACTION: &str = "give each of them a dynamic DNS name, put that name into its `addresses` in `peers` on all members, and reload them. If they have names, check that each resolves to its router's present address. Their routers must keep or forward the UDP port of iroh_addr. A second relay, on another machine, helps too. See docs/operating/three-sites.md";
 
 /// An outage that the cluster survives only while the routers keep their addresses.
 pub(super) struct Fragile<'a> {

@@ -34,7 +34,7 @@ pub struct Setup {
 pub struct BehindNat {
     /// The addresses of the member's own interfaces. A path to one of them does not pass its router.
     pub local_ips: Vec<IpAddr>,
-    /// The nodes for which the member's setting `peers` has a host name.
+    /// The nodes for which the member's setting `peers` has a host name that gives their present address.
     pub named: Vec<PublicKey>,
     /// The IP addresses in that setting, which the operator thereby calls fixed.
     pub fixed_ips: Vec<IpAddr>,

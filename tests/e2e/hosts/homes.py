@@ -38,6 +38,7 @@ REPEATS_COUNT = 2
 # What the recipe promises after a DNS update. The other events take less.
 PAUSE_MAX_S = 30
 PATH_POLL_S = 0.3
+SURVIVES = "survives the loss of any one"
 
 
 def interface(name: str, address: str, more: str = "") -> dict[str, str | bytes]:
@@ -108,13 +109,31 @@ class Sites:
         self.pauses.append((event, max(pauses.values())))
         return max(pauses.values())
 
-    def reconnect(self, home: str, event: str) -> float:
-        """Gives a router a new address, which also ends its NAT mappings, and then updates its name."""
-        address = self.addresses[home] = next(self.free_addresses)
+    def move(self, home: str, address: str) -> None:
+        """Gives a router a new address, which also ends its NAT mappings."""
+        self.addresses[home] = address
         self.routers[home].succeed(f"ip address flush dev eth1; ip address add {address}/24 dev eth1")
+
+    def update_names(self) -> None:
         for machine in self.machines.values():
             machine.replace_file("/etc/hosts", names(self.addresses))
+
+    def reconnect(self, home: str, event: str) -> float:
+        self.move(home, next(self.free_addresses))
+        self.update_names()
         return self.measure(event)
+
+    def swap_addresses(self, event: str) -> float:
+        """Gives each router the other's address, as a provider with a small pool may."""
+        for home, address in zip(HOMES, [self.addresses[home] for home in reversed(HOMES)], strict=True):
+            self.move(home, address)
+        for router in self.routers.values():
+            router.succeed("ip neighbour flush dev eth1")
+        self.update_names()
+        return self.measure(event)
+
+    def await_verdict(self, verdict: str) -> None:
+        self.machines[PARIS].wait_until_succeeds(f"aspen doctor | grep '{verdict}'", WAIT_S)
 
     def paths(self, name: str) -> list[tuple[int, str, str]]:
         curl = f"curl -fsS --cacert /root/ca.pem --header @/root/login https://127.0.0.1:4600/nodes/{IDS[name]}"
@@ -148,8 +167,7 @@ def set_up(sites: Sites) -> None:
         assert "permission denied" in sites.machines[HOME].fail(ETCDCTL_TIMEOUTS + "etcdctl put /other value 2>&1")
     with subtest("its checks pass"):
         doctor, backup = blocks(RECIPE, "Check the cluster", "sh")[0].splitlines()
-        verdict = sites.machines[DESK].wait_until_succeeds(doctor, WAIT_S)
-        assert "survives the loss of any one" in verdict and "three-sites.md" not in verdict, verdict
+        sites.machines[DESK].wait_until_succeeds(f"{doctor} | grep '{SURVIVES}'", WAIT_S)
         assert ".backup" in sites.at_desk(backup)
     for name in SITES:
         run_in(sites.machines[name], "/root", 'aspen ca >ca.pem; echo "authorization: Bearer $(aspen token)" >login')
@@ -170,6 +188,15 @@ def reconnect_daily(sites: Sites) -> None:
         assert max(detours) <= PAUSE_MAX_S, "the homes stay on the relay"
 
 
+def delay_dns(sites: Sites) -> None:
+    with subtest("doctor warns for as long as a name has its router's former address"):
+        sites.await_verdict(SURVIVES)
+        sites.move(HOME, next(sites.free_addresses))
+        sites.await_verdict("only until a router gets a new address")
+        sites.update_names()
+        sites.await_verdict(SURVIVES)
+
+
 def lose_site(sites: Sites, lost: str) -> None:
     with subtest(f"writes resume without {lost}, also after reconnects"):
         sites.await_health()
@@ -180,6 +207,9 @@ def lose_site(sites: Sites, lost: str) -> None:
         sites.measure(f"{lost} loses power")
         for home in [home for home in HOMES if home != lost] * REPEATS_COUNT:
             sites.reconnect(home, f"reconnect at {home} without {lost}")
+        if lost == BERLIN:
+            sites.await_direct_path()
+            sites.swap_addresses(f"the homes swap their addresses without {lost}")
     with subtest(f"{lost} returns, and its program writes again"):
         sites.machines[lost].start()
         sites.start_writer(lost)
@@ -227,6 +257,7 @@ def check(machines: dict[str, Driver]) -> None:
     try:
         set_up(sites)
         reconnect_daily(sites)
+        delay_dns(sites)
         for name in SITES:
             lose_site(sites, name)
         lose_members(sites)

@@ -103,6 +103,16 @@ impl AddressBook {
         admitted.flat_map(|(key, names)| names.keys().map(|name| (*key, name.clone()))).collect()
     }
 
+    /// Whether a host name of the node with this key has last resolved to an IP address that the node itself
+    /// announces. Otherwise the names are mistyped or outdated.
+    pub fn has_working_name(&self, key: &PublicKey) -> bool {
+        let state = self.lock();
+        let Some(heard) = state.known.admitted(key).and_then(|node_id| state.heard.get(&node_id)) else {
+            return false;
+        };
+        state.resolved(key).any(|resolved| heard.addresses.iter().any(|addr| addr.ip() == resolved.ip()))
+    }
+
     /// Records that `name`, a host name of the node with this key, now resolves to `addresses`. They replace
     /// the name's earlier addresses.
     pub(crate) fn resolved(&self, key: &PublicKey, name: &HostName, mut addresses: Vec<SocketAddr>) {

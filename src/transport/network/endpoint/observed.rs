@@ -94,6 +94,17 @@ impl ObservedAddresses {
         seen.external = choose(&reports);
         self.seen.send_if_modified(|before| std::mem::replace(before, seen.clone()) != seen);
     }
+
+    /// Stops advertising those of `addresses` that only outdated reports give as this endpoint's own. Call it
+    /// with a peer's addresses, because iroh never dials an address of its own, and a provider can give this
+    /// router's former address to the peer's router. `is_current` is as for `note`.
+    pub(crate) fn give_up(&self, addresses: &[SocketAddr], is_current: impl Fn(NodeId) -> bool) {
+        let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
+        reports.retain(|node_id, addr| !addresses.contains(addr) || is_current(*node_id));
+        let external = choose(&reports);
+        self.seen
+            .send_if_modified(|seen| std::mem::replace(&mut seen.external, external.clone()) != external);
+    }
 }
 
 /// Returns up to `OBSERVED_MAX_COUNT` of the reported addresses, preferring those that the most members have

@@ -1,5 +1,6 @@
 //! Resolves the host names of peers with the system's resolver: at startup, and again while a peer is not
-//! connected or this node has no quorum.
+//! connected or this node has no quorum. Behind NAT, it also repeats the lookups of a peer while they give no
+//! address that the peer announces, so that the doctor learns when a dynamic name has followed its router.
 //!
 //! # Invariants
 //!
@@ -19,6 +20,7 @@ use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::nat::is_connected;
 use crate::network::address_book::host_names::HostName;
 use crate::network::cause::Cause;
 use crate::network::outbound::failures::Step;
@@ -73,6 +75,7 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
                     tracing::info!("the peer address {name} resolves to {}", list.join(", "));
                 }
                 known.clone_from(&addresses);
+                dialer.endpoint.observed.give_up(&addresses, |node_id| is_connected(&dialer, node_id));
                 dialer.book().resolved(&key, &name, addresses);
             }
             Err(error) if !has_failed => {
@@ -90,7 +93,9 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
             if !dialer.endpoint.gate.backoff.has_quorum() && waited_ms >= RETRY_WITHOUT_QUORUM_MS {
                 break;
             }
-            if !has_failed && !dialer.links.connections_of(key).is_empty() {
+            let is_outdated =
+                !dialer.endpoint.observed.get().is_empty() && !dialer.book().has_working_name(&key);
+            if !has_failed && !is_outdated && !dialer.links.connections_of(key).is_empty() {
                 pause_ms = RETRY_MIN_MS;
             } else if waited_ms >= pause_ms {
                 break;

@@ -118,10 +118,12 @@ fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
 /// is ignored unless the peer's key is admitted.
 pub(crate) fn receive_report(dialer: &Dialer, connection: &Connection, addr: SocketAddr) {
     let Some(by) = dialer.book().admitted(&public_key(&connection.remote_id())) else { return };
-    let is_connected = |node_id| {
-        let peer = dialer.book().lookup(node_id);
-        peer.is_some_and(|peer| !dialer.links.connections_of(peer.info.public_key).is_empty())
-    };
     tracing::debug!(peer = %by, "node {by} sees this node at {addr}");
-    dialer.endpoint.observed.note(by, addr, is_connected);
+    dialer.endpoint.observed.note(by, addr, |node_id| is_connected(dialer, node_id));
+}
+
+/// Whether a member is connected, and so can update its report.
+pub(super) fn is_connected(dialer: &Dialer, node_id: NodeId) -> bool {
+    let peer = dialer.book().lookup(node_id);
+    peer.is_some_and(|peer| !dialer.links.connections_of(peer.info.public_key).is_empty())
 }
