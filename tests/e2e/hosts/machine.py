@@ -1,5 +1,6 @@
 """One Debian host under systemd-nspawn."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -88,8 +89,10 @@ class Machine(Driver):
             if self.process.poll() is not None:
                 break
             numbers = children.read_text().split()
-            if numbers and Path(f"/proc/{numbers[0]}/comm").read_text().strip() == "systemd":
-                return int(numbers[0])
+            # The first child of systemd-nspawn starts the host, and then ends.
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                if numbers and Path(f"/proc/{numbers[0]}/comm").read_text().strip() == "systemd":
+                    return int(numbers[0])
             time.sleep(self.POLL_S)
         raise CommandFailed(f"{self.name} did not boot:\n{self._console_text()}")
 
