@@ -1,6 +1,7 @@
 //! A temporary directory for nodes that the program has given none.
 
 use std::fs::{self, Permissions};
+use std::io::ErrorKind::DirectoryNotEmpty;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,6 +9,10 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::error::{Error, ErrorKind};
+
+/// The most attempts to remove a directory in which nodes still run. A stopping node creates only a few
+/// files.
+const REMOVAL_ATTEMPTS_COUNT: usize = 100;
 
 /// A temporary directory that only this user may enter. Each node in it holds a reference until it has ended,
 /// and the last reference removes the directory.
@@ -42,8 +47,13 @@ impl PrivateDir {
 
 impl RemoveOnDrop {
     pub(crate) fn remove(&self) {
-        // A stopping node can create a file meanwhile. The last reference then removes the rest.
-        fs::remove_dir_all(self.0.path()).ok();
+        // An attempt fails if a stopping node has created a file meanwhile. The node can create none in a
+        // directory that is gone, so the attempts make progress.
+        for _ in 0..REMOVAL_ATTEMPTS_COUNT {
+            if !fs::remove_dir_all(self.0.path()).is_err_and(|error| error.kind() == DirectoryNotEmpty) {
+                return;
+            }
+        }
     }
 }
 
