@@ -50,7 +50,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn diagnose(&self) -> Result<Diagnosis, ClientError> {
-        self.get_node_view("/doctor", None).await
+        self.get_diagnosis().await
     }
 
     /// [`Self::overview`] with the times of the cluster's backups.
@@ -66,7 +66,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn diagnose_with_backups(&self) -> Result<WithBackups<Diagnosis>, ClientError> {
-        self.get_node_view("/doctor", None).await
+        self.get_diagnosis().await
     }
 
     /// Returns all that `aspen status` shows: [`Self::overview`] with the fields of later releases.
@@ -82,7 +82,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn doctor(&self) -> Result<status::Diagnosis, ClientError> {
-        self.get_node_view("/doctor", None).await
+        self.get_diagnosis().await
     }
 
     /// Reports whether the answering node serves requests. An unhealthy node's report is a result, not an
@@ -276,8 +276,8 @@ impl KvClient {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
-    /// Sends a GET request that one node answers from its own view of the cluster. That node waits at most a
-    /// second for information from the other nodes. The client prefers to ask a node that is ready. A
+    /// Sends a GET request that one node answers from its own view of the cluster. That node waits at most
+    /// 1.5 seconds for information from the other nodes. The client prefers to ask a node that is ready. A
     /// response with the error status `also_answer` is parsed as a normal reply.
     async fn get_node_view<R: DeserializeOwned>(
         &self,
@@ -287,6 +287,13 @@ impl KvClient {
         let call = self.call(Method::GET, path, Bytes::new(), Repeat::Freely);
         let attempt_timeout = Duration::from_millis(NODE_VIEW_ATTEMPT_TIMEOUT_MS);
         self.send(Call { also_answer, attempt_timeout, probes_first: true, ..call }).await
+    }
+
+    /// Like [`Self::get_node_view`], but an attempt may take as long as a read. A node that doubts its quorum
+    /// asks Raft for it before it answers.
+    async fn get_diagnosis<R: DeserializeOwned>(&self) -> Result<R, ClientError> {
+        let call = self.call(Method::GET, "/doctor", Bytes::new(), Repeat::Freely);
+        self.send(Call { probes_first: true, ..call }).await
     }
 
     pub(super) async fn change<R: DeserializeOwned>(

@@ -11,7 +11,6 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::status::AgentReply;
 use aspen_model::{AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
-use aspen_raft::consensus::start::ELECTION_WAN_TIMEOUT_MS;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
 use aspen_service::doctor::Setup;
@@ -31,8 +30,9 @@ use super::{bundle, operations, report};
 /// asks all members in parallel, and must be complete within a second.
 const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
 
-/// The longest timeout for a status report, which is the shortest election timeout of the profile `wan`.
-const AGENT_REPORT_TIMEOUT_MAX_MS: u64 = ELECTION_WAN_TIMEOUT_MS.0;
+/// The longest timeout for a status report. Clients, also released ones, give a node two seconds for the
+/// cluster overview. With a longer wait for a frozen member, they would never get that overview.
+const AGENT_REPORT_TIMEOUT_MAX_MS: u64 = 1_500;
 
 /// Timeout for a quick request, such as an election or a change of the log filter.
 const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
@@ -108,7 +108,7 @@ impl ControlHandler for Agent {
 }
 
 /// How long a caller waits for another member's status report: as long as Raft waits for a leader before it
-/// suspects a failure.
+/// suspects a failure, within the limits above.
 pub(crate) fn report_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(
         timings.election_timeout_min_ms.clamp(AGENT_REPORT_TIMEOUT_MS, AGENT_REPORT_TIMEOUT_MAX_MS),

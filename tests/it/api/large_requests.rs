@@ -327,13 +327,13 @@ async fn updates_of_kubernetes_wait_for_a_commit_that_is_held_up() {
         success: vec![PutRequest::new(key("pods/", number), "spec").into()],
         failure: vec![RangeRequest::get(key("pods/", number)).into()],
     };
-    let logged = async || cluster.nodes[leader].status().await.last_log_index.unwrap();
-    let before = logged().await;
+    // Unlike the status, the metrics do not wait for the follower's report.
+    let logged = || cluster.nodes[leader].figure("aspen_raft_last_log_index");
+    let before = logged();
     follower.signal("STOP");
     let updates: Vec<_> = (0..300).map(update).collect();
     let resumed = async {
-        crate::support::eventually("all updates are in flight", async || logged().await >= before + 300)
-            .await;
+        crate::support::eventually("all updates are in flight", async || logged() >= before + 300.0).await;
         follower.signal("CONT");
     };
     let (ran, ()) = tokio::join!(join_all(updates.iter().map(|update| txn(&client, update))), resumed);

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
+use aspen_client::KvClient;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 
@@ -68,6 +69,22 @@ async fn the_doctor_follows_a_cluster_from_healthy_to_a_lost_quorum() {
 
     three.nodes[1].kill();
     wait_for(&three.nodes[0], 3, &["no_quorum", "member_down", "member_down"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_doctor_answer_while_a_frozen_member_is_still_connected() {
+    // A silent connection lasts ten seconds. Until then, the leader waits for each report.
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    let cluster = Cluster::start(3, &["--network-profile", "wan"]).await;
+    let leader = cluster.leader().await;
+    let frozen = (leader + 1) % 3;
+    let address = cluster.nodes[leader].http().into();
+    let client = KvClient::builder().address(address).timeout(TIMEOUT).build().unwrap();
+    cluster.nodes[frozen].signal("STOP");
+    let (overview, diagnosis) = tokio::join!(client.inspect_cluster(), client.doctor());
+    assert!(!overview.unwrap().nodes[frozen].reachable);
+    let diagnosis = diagnosis.unwrap();
+    assert!(diagnosis.is_available && !diagnosis.is_fault_tolerant, "{diagnosis:?}");
 }
 
 #[test]
