@@ -236,7 +236,7 @@ async fn gap_or_corrupt_file_is_named_with_the_last_time_and_changes_nothing() {
     site.restores("chains", 18, &[]);
     for (content, reason) in [
         (with(100, 0xff), "checksum"),
-        (with(8, 2), "has format 2"),
+        (with(8, 3), "has format 3"),
         (intact[..intact.len() - 1].to_vec(), "truncated"),
         (Vec::new(), "truncated"),
         (fs::read(first).unwrap(), "another chain or position"),
