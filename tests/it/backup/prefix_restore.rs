@@ -103,12 +103,18 @@ impl Store {
     /// Records the changes of `work` in a new chain in `chain/`.
     fn record(&self, work: impl FnOnce()) {
         fs::create_dir_all(self.0.dir().join("chain")).unwrap();
+        let chains_count = || {
+            let paths = fs::read_dir(self.0.dir().join("chain")).unwrap().map(|file| file.unwrap().path());
+            paths.filter(|path| path.extension().is_some_and(|extension| extension == "backup")).count()
+        };
+        let earlier_count = chains_count();
         let _follow = KilledOnDrop(self.spawn(self.node().http(), "backup chain/ --follow --new-chain"));
         let is_stored = || {
             let words = format!("range --backup chain/ --rev {}", self.revision());
             self.spawn(self.node().http(), &words).wait_with_output().unwrap().status.success()
         };
-        wait_until("the chain has begun", is_stored);
+        // An earlier chain may hold the present revision too.
+        wait_until("the chain has begun", || chains_count() > earlier_count && is_stored());
         work();
         wait_until("the chain has the changes", is_stored);
     }
