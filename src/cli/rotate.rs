@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - Whichever token the cluster accepts is in a file, at every moment.
+//! - Whichever token the cluster accepts is in a file, at every moment. There is one exception: a saved token
+//!   that may not be sent again is replaced, and an administrator's delayed request can still make it valid.
 //! - A saved token is sent again only if it is valid, or the token that it is to replace still is. Otherwise
 //!   another rotation may have ended it, and sending it would make it valid again.
 //! - A token file is replaced only if it held the token of this client.
