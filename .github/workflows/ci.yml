@@ -85,6 +85,7 @@ jobs:
           - tests/e2e/across-sites/run.sh catch-up
           - tests/e2e/across-sites/run.sh changing-paths
           - tests/e2e/across-sites/run.sh leaders
+          - tests/e2e/arm/run.sh
           - tests/e2e/fleet/run.sh
           - tests/e2e/healing/run.sh
           - tests/e2e/import/run.sh

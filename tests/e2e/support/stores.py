@@ -32,6 +32,7 @@ class Store(ABC):
     name: str
     scheme = "http"
     tls: ssl.SSLContext | None = None
+    token: str | None = None
 
     def __init__(self, host: Host, size: int):
         self.host = host
@@ -79,6 +80,8 @@ class Store(ABC):
         """Sends a GET, or a POST if there is a body. Returns the reply's JSON, or None after any failure."""
         data = None if body is None else json.dumps(body).encode()
         request = Request(f"{self.scheme}://{self.address(member)}{path}", data, {"content-type": "application/json"})
+        if self.token:
+            request.add_header("authorization", f"Bearer {self.token}")
         try:
             with urlopen(request, timeout=30, context=self.tls) as reply:
                 return json.load(reply)
