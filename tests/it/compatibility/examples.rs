@@ -3,6 +3,8 @@
 //! A reply may have more fields than it had, and other wording in its messages. Every other difference is
 //! listed here with its reason.
 
+use std::thread;
+
 use serde_json::Value;
 
 use super::of_each_release;
@@ -14,6 +16,9 @@ const PROSE: [&str; 4] = ["message", "action", "detail", "reason"];
 /// A new store of this release was at revision 0. etcd's clients need it to be at 1, so every revision that
 /// the store assigns is one higher.
 const COUNTS_FROM_ZERO: &str = "0.1.0";
+
+/// A replay mostly waits for its watches to end, so this many together need less than one core.
+const PARALLEL_REPLAYS_COUNT: usize = 3;
 
 /// A text in the documented replies of a release that differs today.
 struct Difference {
@@ -129,24 +134,37 @@ fn is_compatible(release: &str, documented: &str, reply: &str) -> bool {
     serde_json::from_str(reply).is_ok_and(|reply| fits(&pattern, &reply))
 }
 
+/// Replays a release's document on a new node, and describes each reply that is not compatible.
+fn incompatible_replies(release: &str, document: &str) -> Vec<String> {
+    let mut document = document.to_owned();
+    for Difference { documented, today, .. } in DIFFERENCES.iter().filter(|listed| listed.release == release)
+    {
+        assert!(document.contains(documented), "{release} does not document {documented}");
+        document = document.replace(documented, today);
+    }
+    let mut broken = Vec::new();
+    for (example, reply) in replay(&document) {
+        let (line, command, documented) = (example.line, &example.command, example.reply.trim_end());
+        if !is_compatible(release, documented, &reply) {
+            broken.push(format!(
+                "{release}, line {line}:\n$ {command}\ndocumented: {documented}\nanswered:   {reply}"
+            ));
+        }
+    }
+    broken
+}
+
 #[test]
 fn documented_examples_of_each_release_get_compatible_replies() {
     let mut broken = Vec::new();
-    for (release, mut document) in of_each_release("http-api.md") {
-        for Difference { documented, today, .. } in
-            DIFFERENCES.iter().filter(|listed| listed.release == release)
-        {
-            assert!(document.contains(documented), "{release} does not document {documented}");
-            document = document.replace(documented, today);
-        }
-        for (example, reply) in replay(&document) {
-            let (line, command, documented) = (example.line, &example.command, example.reply.trim_end());
-            if !is_compatible(&release, documented, &reply) {
-                broken.push(format!(
-                    "{release}, line {line}:\n$ {command}\ndocumented: {documented}\nanswered:   {reply}"
-                ));
-            }
-        }
+    for releases in of_each_release("http-api.md").chunks(PARALLEL_REPLAYS_COUNT) {
+        thread::scope(|scope| {
+            let replays: Vec<_> = releases
+                .iter()
+                .map(|(release, document)| scope.spawn(|| incompatible_replies(release, document)))
+                .collect();
+            broken.extend(replays.into_iter().flat_map(|replay| replay.join().unwrap()));
+        });
     }
     assert!(broken.is_empty(), "{}", broken.join("\n\n"));
 }
