@@ -9,11 +9,12 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::IgnoredAny;
 use tokio::time::Instant;
 
 use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
+use crate::retry::Decodable;
 
 /// Timeout for the next chunk of a backup. A node with a slow disk may pause for a long time.
 const CHUNK_TIMEOUT_MS: u64 = 30_000;
@@ -170,7 +171,7 @@ impl KvClient {
         Ok(reply)
     }
 
-    async fn send_step<R: DeserializeOwned>(&self, step: &RestoreStep) -> Result<R, ClientError> {
+    async fn send_step<R: Decodable>(&self, step: &RestoreStep) -> Result<R, ClientError> {
         let body = to_json(&RestoreForm::from(step));
         let repeat = if step.is_idempotent() { Repeat::WithSession } else { Repeat::Never };
         let effect = match step.step {

@@ -17,11 +17,11 @@ use aspen_model::{
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use super::gateway::Subject;
 use super::request::{Call, Deadline, Path, Repeat};
 use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
+use crate::retry::Decodable;
 
 /// Timeout for one node to report its view of the cluster. It is short, so that a node that hangs leaves time
 /// to ask the others.
@@ -265,21 +265,18 @@ impl KvClient {
         Call { attempt_timeout, effect: Effect::Change, probes_first: true, ..call }
     }
 
-    pub(super) async fn send<R: DeserializeOwned>(&self, call: Call) -> Result<R, ClientError> {
+    pub(super) async fn send<R: Decodable>(&self, call: Call) -> Result<R, ClientError> {
         self.inner.http.call(&call).await
     }
 
-    pub(super) async fn get_json<R: DeserializeOwned>(
-        &self,
-        path: impl Into<Path>,
-    ) -> Result<R, ClientError> {
+    pub(super) async fn get_json<R: Decodable>(&self, path: impl Into<Path>) -> Result<R, ClientError> {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
     /// Sends a GET request that one node answers from its own view of the cluster. That node waits at most
     /// 1.5 seconds for information from the other nodes. The client prefers to ask a node that is ready. A
     /// response with the error status `also_answer` is parsed as a normal reply.
-    async fn get_node_view<R: DeserializeOwned>(
+    async fn get_node_view<R: Decodable>(
         &self,
         path: &'static str,
         also_answer: Option<StatusCode>,
@@ -291,12 +288,12 @@ impl KvClient {
 
     /// Like [`Self::get_node_view`], but an attempt may take as long as a read. A node that doubts its quorum
     /// asks Raft for it before it answers.
-    async fn get_diagnosis<R: DeserializeOwned>(&self) -> Result<R, ClientError> {
+    async fn get_diagnosis<R: Decodable>(&self) -> Result<R, ClientError> {
         let call = self.call(Method::GET, "/doctor", Bytes::new(), Repeat::Freely);
         self.send(Call { probes_first: true, ..call }).await
     }
 
-    pub(super) async fn change<R: DeserializeOwned>(
+    pub(super) async fn change<R: Decodable>(
         &self,
         path: &'static str,
         body: Bytes,

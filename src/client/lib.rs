@@ -168,7 +168,7 @@ use self::address::Targets;
 use self::cluster_pin::PinnedCluster;
 use self::in_process::{EmbeddedNode, MemberConnector};
 use self::key_options::Unsupported;
-use self::request::{Call, Deadline, Http, Repeat, RetryBudget};
+use self::request::{Call, Deadline, Http, Pending, Repeat, RetryBudget};
 use self::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionPool, SessionSlot};
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
@@ -446,13 +446,15 @@ impl KvClient {
         self.inner.http.writes.subscribe()
     }
 
-    async fn send_read(&self, form: &ReadBody, deadline: Deadline) -> Result<ReadReply, ClientError> {
-        let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
-        let call = Call { is_local: form.consistency == Consistency::Stale, ..call };
-        let explain = |error| if form.count_only { Unsupported::Count.explain(error) } else { error };
-        let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await.map_err(explain)?;
-        self.note_revision(reply.revision);
-        Ok(reply)
+    fn send_read<'a>(&'a self, form: &'a ReadBody, deadline: Deadline) -> Pending<'a, ReadReply> {
+        Box::pin(async move {
+            let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
+            let call = Call { is_local: form.consistency == Consistency::Stale, ..call };
+            let explain = |error| if form.count_only { Unsupported::Count.explain(error) } else { error };
+            let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await.map_err(explain)?;
+            self.note_revision(reply.revision);
+            Ok(reply)
+        })
     }
 
     /// Sets a key.
@@ -577,26 +579,28 @@ impl KvClient {
         self.write(Request::compact(revision), Deadline::after(self.inner.slow_timeout)).await
     }
 
-    async fn write(&self, request: Request, deadline: Deadline) -> Result<Reply, ClientError> {
-        request.validate()?;
-        // Send a read-only transaction without a session, so that the cluster need not write it to the Raft
-        // log.
-        if matches!(request.op(), Op::Txn(txn) if txn.only_reads()) {
-            return self.send_write(&request, deadline).await;
-        }
-        if self.seen() == Revision::default() {
-            self.learn_a_revision(deadline).await?;
-        }
-        let slot = tokio::time::timeout_at(deadline.at, self.inner.sessions.take());
-        let slot = slot.await.map_err(|_| ClientError::Busy {
-            in_work: SESSION_SLOTS_MAX_COUNT,
-            waited_ms: deadline.waited_ms(),
-        })?;
-        let result = self.write_in(&slot, request, deadline).await;
-        if !result.as_ref().is_err_and(ClientError::is_outcome_unknown) {
-            self.inner.sessions.settle(slot);
-        }
-        result
+    fn write(&self, request: Request, deadline: Deadline) -> Pending<'_, Reply> {
+        Box::pin(async move {
+            request.validate()?;
+            // Send a read-only transaction without a session, so that the cluster need not write it to the Raft
+            // log.
+            if matches!(request.op(), Op::Txn(txn) if txn.only_reads()) {
+                return self.send_write(&request, deadline).await;
+            }
+            if self.seen() == Revision::default() {
+                self.learn_a_revision(deadline).await?;
+            }
+            let slot = tokio::time::timeout_at(deadline.at, self.inner.sessions.take());
+            let slot = slot.await.map_err(|_| ClientError::Busy {
+                in_work: SESSION_SLOTS_MAX_COUNT,
+                waited_ms: deadline.waited_ms(),
+            })?;
+            let result = self.write_in(&slot, request, deadline).await;
+            if !result.as_ref().is_err_and(ClientError::is_outcome_unknown) {
+                self.inner.sessions.settle(slot);
+            }
+            result
+        })
     }
 
     /// Reads the current revision from any member, before the client's first write.

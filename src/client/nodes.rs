@@ -7,10 +7,10 @@ use aspen_model::json::{LogFilterForm, TransferLeaderForm};
 use aspen_model::status::MemberReport;
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, SnapshotMade};
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 
 use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
+use crate::retry::Decodable;
 
 impl KvClient {
     /// Returns a node's report on its own state.
@@ -86,7 +86,7 @@ impl KvClient {
         self.get_json(format!("/nodes/{node_id}/support-bundle")).await
     }
 
-    async fn operate<R: DeserializeOwned>(
+    async fn operate<R: Decodable>(
         &self,
         node_id: NodeId,
         operation: &str,

@@ -13,6 +13,7 @@ mod relay;
 mod rounds;
 
 use std::borrow::Cow;
+use std::pin::Pin;
 use std::time::Duration;
 
 use aspen_model::{ClusterId, limits};
@@ -28,7 +29,7 @@ use self::abandoned::{AbandonedWaits, Needs};
 use self::connections::{Connections, Pool};
 use super::address::Targets;
 use super::in_process::MemberConnector;
-use super::{Address, Effect};
+use super::{Address, ClientError, Effect};
 use crate::cluster_header::ClusterHeader;
 use crate::cluster_pin::PinnedCluster;
 use crate::error::ClusterMismatch;
@@ -93,6 +94,10 @@ impl Repeat {
         }
     }
 }
+
+/// A call in progress. It is boxed so that only this crate compiles its code. An `async fn` is compiled again
+/// by each crate that polls it.
+pub(super) type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + Sync + 'a>>;
 
 /// The path of a request, with its query.
 pub(super) type Path = Cow<'static, str>;

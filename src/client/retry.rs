@@ -3,6 +3,8 @@
 //! For a write, the main question is whether it may have taken effect. It has not if no node received it, or
 //! if the response is a definite refusal. In every other case, it may have.
 
+use std::any::Any;
+
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
 use hyper::body::Incoming;
@@ -44,10 +46,26 @@ impl Attempt {
     }
 }
 
+/// A type into which a reply's JSON can be decoded.
+pub(super) trait Decodable: DeserializeOwned + Send + Sync + 'static {}
+
+impl<R: DeserializeOwned + Send + Sync + 'static> Decodable for R {}
+
+/// The reply to a request. Its type is erased, so that the retry loop is compiled once for all replies.
+pub(super) type AnyReply = Box<dyn Any + Send + Sync>;
+
+/// A function that decides what follows an attempt: return a reply, fail, or retry. [`judge`] is one.
+pub(super) type Judge = fn(Option<StatusCode>, &Address, Attempt) -> RetryDecision;
+
+/// Restores the type of a reply. `R` must be the type that the call's [`Judge`] returns.
+pub(super) fn downcast<R: 'static>(reply: AnyReply) -> R {
+    *reply.downcast().expect("a reply has the type that its judge returns")
+}
+
 /// The next step after an attempt.
-pub(super) enum RetryDecision<R> {
+pub(super) enum RetryDecision {
     /// The request has succeeded.
-    Done(R),
+    Done(AnyReply),
     /// A retry would fail in the same way. `unsure` is set if the request may have taken effect.
     Fail { error: ClientError, unsure: bool },
     /// A retry may succeed.
@@ -112,12 +130,22 @@ impl Again {
     }
 }
 
-/// Decides what follows an attempt. `also_answer` is an error status whose body is parsed as a normal reply.
-pub(super) fn judge<R: DeserializeOwned>(
+/// Decides what follows an attempt. The reply is an `R`. `also_answer` is an error status whose body is parsed
+/// as a normal reply.
+pub(super) fn judge<R: Decodable>(
     also_answer: Option<StatusCode>,
     address: &Address,
     attempt: Attempt,
-) -> RetryDecision<R> {
+) -> RetryDecision {
+    judge_with(|body| Ok(Box::new(serde_json::from_slice::<R>(body)?)), also_answer, address, attempt)
+}
+
+fn judge_with(
+    decode: fn(&[u8]) -> serde_json::Result<AnyReply>,
+    also_answer: Option<StatusCode>,
+    address: &Address,
+    attempt: Attempt,
+) -> RetryDecision {
     let again = |reason, unsure| RetryDecision::Again(Again { error: None, reason, leader: None, unsure });
     let (status, body) = match attempt {
         Attempt::NotSent { reason } => return again(reason, false),
@@ -130,7 +158,7 @@ pub(super) fn judge<R: DeserializeOwned>(
     };
     let refusal = serde_json::from_slice::<ErrorForm>(&body);
     if status.is_success() || (also_answer == Some(status) && refusal.is_err()) {
-        return match serde_json::from_slice(&body) {
+        return match decode(&body) {
             Ok(reply) => RetryDecision::Done(reply),
             Err(error) => RetryDecision::Fail {
                 error: not_understood(address, status, error.to_string()),
@@ -153,34 +181,22 @@ pub(super) fn judge<R: DeserializeOwned>(
     }
 }
 
-/// Decides what follows an attempt to open a streamed response.
-pub(super) fn judge_stream(
-    _: Option<StatusCode>,
-    address: &Address,
-    attempt: Attempt,
-) -> RetryDecision<(Address, Incoming)> {
+/// Decides what follows an attempt to open a streamed response. The reply is an `(Address, Incoming)`.
+pub(super) fn judge_stream(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> RetryDecision {
     if let Attempt::Opened(response) = attempt {
-        return RetryDecision::Done((address.clone(), response.into_body()));
+        return RetryDecision::Done(Box::new((address.clone(), response.into_body())));
     }
-    match judge::<IgnoredAny>(None, address, attempt) {
-        RetryDecision::Done(_) => unreachable!("a success opens the stream"),
-        RetryDecision::Fail { error, unsure } => RetryDecision::Fail { error, unsure },
-        RetryDecision::Again(again) => RetryDecision::Again(again),
-    }
+    judge::<IgnoredAny>(None, address, attempt)
 }
 
 /// Decides whether a response from `/readyz` shows that the node belongs to a cluster, ready or not. If so,
 /// the attempt succeeds with the node's address. Otherwise it may be retried.
-pub(super) fn judge_membership(
-    _: Option<StatusCode>,
-    address: &Address,
-    attempt: Attempt,
-) -> RetryDecision<Address> {
+pub(super) fn judge_membership(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> RetryDecision {
     if let Attempt::Answered { body, .. } = attempt
         && let Ok(answer) = serde_json::from_slice::<serde_json::Value>(&body)
         && !matches!(answer["state"].as_str(), Some("waiting_for_init" | REMOVED))
     {
-        return RetryDecision::Done(address.clone());
+        return RetryDecision::Done(Box::new(address.clone()));
     }
     RetryDecision::Again(Again {
         error: None,
@@ -193,14 +209,14 @@ pub(super) fn judge_membership(
 /// Handles a response from a node of the wrong cluster. The attempt always counts as failed, and may be
 /// retried. The response is inspected only to learn whether the wrong cluster may have run the request. That
 /// can happen if the client sent the request before it knew its own cluster's ID.
-fn judge_other_cluster<R>(
+fn judge_other_cluster(
     address: &Address,
     mismatch: ClusterMismatch,
     status: StatusCode,
     body: &[u8],
-) -> RetryDecision<R> {
+) -> RetryDecision {
     let refusal = serde_json::from_slice::<ErrorForm>(body).ok();
-    let unsure = match refusal.map(|form| judge_refusal::<R>(address, form.error)) {
+    let unsure = match refusal.map(|form| judge_refusal(address, form.error)) {
         Some(RetryDecision::Fail { unsure, .. } | RetryDecision::Again(Again { unsure, .. })) => unsure,
         Some(RetryDecision::Done(_)) | None => status.is_success() || status.is_server_error(),
     };
@@ -216,7 +232,7 @@ fn judge_other_cluster<R>(
     RetryDecision::Again(Again { unsure, ..Again::after(error) })
 }
 
-fn judge_refusal<R>(address: &Address, error: ErrorBody) -> RetryDecision<R> {
+fn judge_refusal(address: &Address, error: ErrorBody) -> RetryDecision {
     let leader = error.leader.as_ref().and_then(|leader| leader.http_addr);
     let leader = leader.and_then(|http_addr| hinted(address, http_addr));
     let reason = format!("{}: {}", error.code, error.message);

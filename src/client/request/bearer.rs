@@ -5,29 +5,35 @@ use std::sync::Arc;
 
 use hyper::Method;
 use hyper::body::Incoming;
-use serde::de::DeserializeOwned;
 
-use super::{Call, Deadline, Http, Repeat};
+use super::{Call, Deadline, Http, Pending, Repeat};
 use crate::gateway::Subject;
 use crate::login::{Issued, Login, Session, may_have_expired};
-use crate::retry::{judge, judge_stream};
+use crate::retry::{AnyReply, Decodable, Judge, downcast, judge, judge_stream};
 use crate::token::HttpToken;
 use crate::{Address, ClientError};
 
 impl Http {
     /// Sends the request and parses the reply, logging in first if necessary. Retries until the request
     /// succeeds, fails permanently, or runs out of time.
-    pub(crate) async fn call<R: DeserializeOwned>(self: &Arc<Self>, call: &Call) -> Result<R, ClientError> {
-        let Some(login) = &self.login else { return self.send(call, judge).await };
-        Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge).await })).await
+    pub(crate) async fn call<R: Decodable>(self: &Arc<Self>, call: &Call) -> Result<R, ClientError> {
+        self.send_logged_in(call, judge::<R>).await.map(downcast)
     }
 
     /// Sends a request whose response is streamed, retrying until a node answers with success. Returns that
     /// node's address and the unread body, which has no size limit.
     pub(crate) async fn open(self: &Arc<Self>, call: &Call) -> Result<(Address, Incoming), ClientError> {
-        let call = &Call { is_stream: true, ..call.clone() };
-        let Some(login) = &self.login else { return self.send(call, judge_stream).await };
-        Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge_stream).await })).await
+        self.send_logged_in(&Call { is_stream: true, ..call.clone() }, judge_stream).await.map(downcast)
+    }
+
+    /// Like [`Self::send`], but logs in first if the client has a user's credentials.
+    pub(super) fn send_logged_in<'a>(
+        self: &'a Arc<Self>,
+        call: &'a Call,
+        judge: Judge,
+    ) -> Pending<'a, AnyReply> {
+        let Some(login) = &self.login else { return self.send(call, judge) };
+        Box::pin(self.as_user(login, call, judge))
     }
 
     /// Whether the client should log in again after this error: it has a user's credentials, and its token
@@ -47,20 +53,20 @@ impl Http {
         }
     }
 
-    pub(super) async fn as_user<T, F: Future<Output = Result<T, ClientError>>>(
+    async fn as_user(
         self: &Arc<Self>,
         login: &Login,
         call: &Call,
-        send: impl Fn(Call) -> F,
-    ) -> Result<T, ClientError> {
+        judge: Judge,
+    ) -> Result<AnyReply, ClientError> {
         let session = login.session();
         let user_token = self.token_of(login, &session, call.deadline).await?;
-        let earlier = match send(Call { user_token, ..call.clone() }).await {
+        let earlier = match self.send(&Call { user_token, ..call.clone() }, judge).await {
             Err(error) if may_have_expired(&error) => error.outcome_unknown(),
             result => return result,
         };
         let result = match self.token_of(login, &login.session_after(&session), call.deadline).await {
-            Ok(user_token) => send(Call { user_token, ..call.clone() }).await,
+            Ok(user_token) => self.send(&Call { user_token, ..call.clone() }, judge).await,
             Err(error) => Err(error),
         };
         // If an attempt with the old token may have taken effect, the final error must still report an
@@ -110,8 +116,8 @@ impl Http {
         let addresses = u32::try_from(self.addresses().len().max(1)).unwrap_or(u32::MAX);
         let attempt_timeout = call.attempt_timeout.max((deadline.at - deadline.began) / addresses);
         let call = Call { attempt_timeout, probes_first: true, gateway: Some(Subject::default()), ..call };
-        match self.send::<Issued>(&call, judge).await {
-            Ok(issued) => Ok(Some(issued.token)),
+        match self.send(&call, judge::<Issued>).await {
+            Ok(issued) => Ok(Some(downcast::<Issued>(issued).token)),
             Err(error) if error.code() == "auth_not_enabled" => Ok(None),
             Err(error) => Err(error),
         }

@@ -18,7 +18,7 @@ use serde::de::IgnoredAny;
 
 use super::{Call, Deadline, Repeat};
 use crate::login::may_have_expired;
-use crate::retry::{Attempt, RetryDecision, judge};
+use crate::retry::{Attempt, RetryDecision, downcast, judge};
 use crate::token::HttpToken;
 use crate::{Address, ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS};
 
@@ -57,12 +57,9 @@ impl KvClient {
             call.probes_first = true;
             call.attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
         }
-        match (&http.login, token) {
-            (Some(login), None) => {
-                let send = |call: Call| async move { http.send(&call, judge_relayed).await };
-                Box::pin(http.as_user(login, &call, send)).await
-            }
-            (_, user_token) => http.send(&Call { user_token, ..call }, judge_relayed).await,
+        match token {
+            None => http.send_logged_in(&call, judge_relayed).await.map(downcast),
+            user_token => http.send(&Call { user_token, ..call }, judge_relayed).await.map(downcast),
         }
     }
 }
@@ -85,9 +82,10 @@ fn repeat_of(method: &Method, path: &str) -> Repeat {
 
 /// Decides like [`judge`], but returns a final refusal unchanged, because the console reads its status. An
 /// expired login stays an error, so that the client logs in again.
-fn judge_relayed(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> RetryDecision<Relayed> {
+fn judge_relayed(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> RetryDecision {
+    let done = |response: Relayed| RetryDecision::Done(Box::new(response));
     let (attempt, answer) = match attempt {
-        Attempt::Opened(response) => return RetryDecision::Done((*response).map(Either::Left)),
+        Attempt::Opened(response) => return done((*response).map(Either::Left)),
         Attempt::Answered { status, body } => {
             (Attempt::Answered { status, body: body.clone() }, Some((status, body)))
         }
@@ -98,13 +96,12 @@ fn judge_relayed(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> 
         (RetryDecision::Fail { error, .. }, Some((status, body)))
             if status != StatusCode::UNAUTHORIZED && !may_have_expired(&error) =>
         {
-            RetryDecision::Done(refusal(status, body))
+            done(refusal(status, body))
         }
         (RetryDecision::Again(_), Some((status, body))) if is_of_gateway(&body) => {
-            RetryDecision::Done(refusal(status, body))
+            done(refusal(status, body))
         }
-        (RetryDecision::Fail { error, unsure }, _) => RetryDecision::Fail { error, unsure },
-        (RetryDecision::Again(again), _) => RetryDecision::Again(again),
+        (decision, _) => decision,
     }
 }
 

@@ -27,9 +27,11 @@ use futures::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::{Call, Deadline, Http, Needs, Pool, Repeat, RetryBudget};
+use super::{Call, Deadline, Http, Needs, Pending, Pool, Repeat, RetryBudget};
 use crate::codes::REMOVED;
-use crate::retry::{Again, Attempt, RetryDecision, RetryOutlook, judge_membership, judge_stream};
+use crate::retry::{
+    Again, AnyReply, Judge, RetryDecision, RetryOutlook, downcast, judge_membership, judge_stream,
+};
 use crate::unreached::{CONNECT_TIMED_OUT, Unreached};
 use crate::{Address, ClientError, Effect};
 
@@ -50,10 +52,6 @@ const PROBE_TIMEOUT_MS: u64 = 3_500;
 /// Pause before the members are probed again when none of them was ready. It is short compared with an
 /// election.
 const PROBE_PAUSE_MS: u64 = 200;
-
-/// A function that decides what follows an attempt: return a result, fail, or retry. [`crate::retry::judge`]
-/// is one.
-type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> RetryDecision<R>;
 
 /// What a call's attempts have found so far: the addresses tried, and the latest errors.
 #[derive(Default)]
@@ -222,7 +220,13 @@ impl Drop for Unanswered<'_> {
 }
 
 impl Http {
-    pub(super) async fn send<R>(&self, call: &Call, judge: Judge<R>) -> Result<R, ClientError> {
+    /// Sends the request without logging in. Retries until it succeeds, fails permanently, or runs out of
+    /// time.
+    pub(super) fn send<'a>(&'a self, call: &'a Call, judge: Judge) -> Pending<'a, AnyReply> {
+        Box::pin(self.rounds(call, judge))
+    }
+
+    async fn rounds(&self, call: &Call, judge: Judge) -> Result<AnyReply, ClientError> {
         if call.probes_first && self.has_several_addresses() {
             Box::pin(self.prefer_ready_member(probe_for(call))).await;
         }
@@ -258,7 +262,7 @@ impl Http {
         let probe = Call { path: "/readyz?verbose".into(), is_stream: true, is_local: false, ..probe };
         while self.round(&probe, judge_stream, progress).await.is_none() {
             if probe.deadline.has_passed() {
-                return self.targets.prefer(&member);
+                return self.targets.prefer(&downcast::<Address>(member));
             }
             tokio::time::sleep_until(
                 probe.deadline.at.min(Instant::now() + Duration::from_millis(PROBE_PAUSE_MS)),
@@ -282,12 +286,12 @@ impl Http {
     /// Runs one round: sends `call` to one address after another, until an attempt succeeds or fails
     /// permanently. Returns that result, or `None` if there was none, in which case the caller may run
     /// another round.
-    async fn round<R>(
+    async fn round(
         &self,
         call: &Call,
-        judge: Judge<R>,
+        judge: Judge,
         progress: &mut Progress,
-    ) -> Option<Result<R, ClientError>> {
+    ) -> Option<Result<AnyReply, ClientError>> {
         let has_received = AtomicBool::new(false);
         let is_served = AtomicBool::new(false);
         let mut is_next_due = true;
@@ -381,15 +385,15 @@ impl Http {
     /// If `new_pool` is given, the attempt uses that connection pool. `new_pool` replaces the client's pool
     /// only if this attempt is the first to succeed. A client whose link is merely slow thus keeps its
     /// existing connections.
-    async fn ask<R>(
+    async fn ask(
         &self,
         new_pool: Option<Pool>,
         call: &Call,
-        judge: Judge<R>,
+        judge: Judge,
         address: Address,
         has_received: &AtomicBool,
         is_served: &AtomicBool,
-    ) -> (Address, bool, RetryDecision<R>) {
+    ) -> (Address, bool, RetryDecision) {
         let pool = new_pool.clone().unwrap_or_else(|| self.connections.current_pool());
         let mut unanswered = Unanswered {
             http: self,
