@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use reqwest::header::RANGE;
 use reqwest::{Method, RequestBuilder, Response};
 use rusty_s3::{Bucket, Credentials, S3Action};
@@ -82,8 +83,8 @@ impl Object {
     }
 
     /// Sends `request` once, and returns the response. An HTTP status other than 2xx becomes a `Failure`.
-    pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
-        response::success(Box::pin(self.store.route.send(request)).await?).await
+    pub(super) fn send(&self, request: RequestBuilder) -> BoxFuture<'_, Result<Response, Failure>> {
+        Box::pin(async move { response::success(self.store.route.send(request).await?).await })
     }
 
     /// Repeats `attempt` while its failure is transient, up to a time limit. `verb` describes the operation
