@@ -4,7 +4,8 @@
     scripts/check/imports.py [DIRECTORY]
 
 A file and its folder count as one module. A name that the parent imports or re-exports counts for the module that
-defines it. Tests and fuzz targets are left out. The compiler forbids cycles between crates.
+defines it. A name that a sibling re-exports counts for that sibling too, even if another crate defines it. Tests and
+fuzz targets are left out. The compiler forbids cycles between crates.
 """
 
 import re
@@ -63,25 +64,25 @@ class Crate:
                 self.imports[module] = dict(used)
                 self.paths[module] = [path for _, path in used] + written
 
-    def definer(self, module: Name, path: Name) -> Name | None:
-        """The module that defines what a path names in `module`. There is none if it lies in another crate."""
+    def modules_on(self, module: Name, path: Name) -> Iterator[Name]:
+        """Each module that a path in `module` enters, also by way of imports and re-exports."""
         for index, part in enumerate(path):
             imported = self.imports.get(module, {}).get(part)
             if part in {"crate", "super", "self"}:
                 module = {"crate": (), "super": module[:-1], "self": module}[part]
             elif (*module, part) in self.paths:
                 module = (*module, part)
-            elif imported and imported[0] != part:
-                return self.definer(module, imported + path[index + 1 :])
+                yield module
             else:
-                return module if index > 0 and not imported else None
-        return module
+                if imported and imported[0] != part:
+                    yield from self.modules_on(module, imported + path[index + 1 :])
+                return
 
     def cycles(self) -> Iterator[list[Name]]:
         """One cycle for each module whose children have any."""
         children: dict[Name, dict[Name, set[Name]]] = defaultdict(lambda: defaultdict(set))
         for module, paths in self.paths.items():
-            for target in filter(None, (self.definer(module, path) for path in paths)):
+            for target in (target for path in paths for target in self.modules_on(module, path)):
                 pairs = enumerate(zip(module, target, strict=False))
                 depth = next((depth for depth, (own, other) in pairs if own != other), None)
                 if depth is not None:

@@ -1,12 +1,12 @@
 //! Why an undo found nothing to do, or kept keys that were written since. All of these exit with 1.
 
 use aspen_backup::undo::{LaterWrite, Plan, Revisions};
+use aspen_client::printable;
 use aspen_model::json::ErrorBody;
 use aspen_model::{AuthorKind, key_count};
 use serde_json::json;
 
 use crate::authors;
-use crate::output::readable;
 
 const RANGE_ACTION: &str = "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients";
 
@@ -64,7 +64,7 @@ impl UndoError {
             author if *author == later.as_ref().and_then(LaterWrite::author) => SAME_AUTHOR_ACTION,
             Some(_) => AUTHOR_ACTION,
         };
-        let refusal = Box::new(Refusal { count, key: readable(key), later, action });
+        let refusal = Box::new(Refusal { count, key: printable::bytes(key), later, action });
         if plan.tally.writes == 0 { Self::ChangedSince(refusal) } else { Self::ChangedMeanwhile(refusal) }
     }
 
