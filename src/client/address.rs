@@ -9,6 +9,7 @@ use data_encoding::HEXLOWER;
 use hyper::Uri;
 use hyper::http::uri::Authority;
 
+use crate::mutex::lock;
 use crate::printable::address_without_password;
 
 /// The port of a node whose `http_addr` is not set.
@@ -217,7 +218,7 @@ impl Targets {
 
     /// All addresses in the order to try them.
     pub(super) fn in_order(&self) -> Vec<Address> {
-        let preferred = self.preferred().clone();
+        let preferred = lock(&self.preferred).clone();
         // The other addresses follow in the configured order, starting after the preferred one and wrapping
         // around. So clients that preferred different members also fall back to different members.
         let at = self.given.iter().position(|address| *address == preferred);
@@ -229,29 +230,25 @@ impl Targets {
 
     /// Makes later requests try this address first, because it has answered.
     pub(super) fn prefer(&self, address: &Address) {
-        let mut preferred = self.preferred();
+        let mut preferred = lock(&self.preferred);
         if *preferred != *address {
             *preferred = address.clone();
         }
     }
 
     pub(super) fn is_preferred(&self, address: &Address) -> bool {
-        *self.preferred() == *address
+        *lock(&self.preferred) == *address
     }
 
     /// Records that `address` has failed. If it was the preferred address, the next configured one becomes
     /// preferred, so later requests try that first.
     pub(super) fn avoid(&self, address: &Address) {
-        let mut preferred = self.preferred();
+        let mut preferred = lock(&self.preferred);
         if *preferred == *address {
             let at = self.given.iter().position(|given| given == address);
             let next = at.map_or(0, |at| (at + 1) % self.given.len());
             *preferred = self.given[next].clone();
         }
-    }
-
-    fn preferred(&self) -> std::sync::MutexGuard<'_, Address> {
-        self.preferred.lock().expect("no code panics while it holds this lock")
     }
 }
 

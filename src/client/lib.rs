@@ -120,6 +120,7 @@ mod known_clusters;
 mod lease;
 mod login;
 mod mirror;
+mod mutex;
 mod nodes;
 #[doc(hidden)]
 pub mod printable;

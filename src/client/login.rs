@@ -1,13 +1,14 @@
 //! A user's name and password, and the token of the last login.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use crate::error::ClientError;
+use crate::mutex::lock;
 use crate::token::HttpToken;
 
 /// One login, shared by concurrent requests.
@@ -41,22 +42,18 @@ impl Login {
     }
 
     pub(super) fn session(&self) -> Session {
-        self.lock().clone()
+        lock(&self.session).clone()
     }
 
     /// Returns the login session to retry with, after a node has rejected the token of the session `refused`.
     /// If `refused` is still the current session, replaces it with an empty one, which forces a new login.
     /// Otherwise another request has already replaced it.
     pub(super) fn session_after(&self, refused: &Session) -> Session {
-        let mut current = self.lock();
+        let mut current = lock(&self.session);
         if Arc::ptr_eq(&current, refused) {
             *current = Session::default();
         }
         current.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Session> {
-        self.session.lock().expect("nothing panics under this lock")
     }
 }
 

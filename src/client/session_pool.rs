@@ -16,6 +16,8 @@ use aspen_model::{Revision, limits};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use uuid::Uuid;
 
+use crate::mutex::lock;
+
 /// The most writes that one client has in flight. Each needs a session of its own in the cluster.
 pub(super) const SESSION_SLOTS_MAX_COUNT: usize = 256;
 
@@ -48,7 +50,8 @@ impl SessionPool {
     /// Waits for a free slot, and returns it with the next sequence number of its session.
     pub(super) async fn take(&self) -> SessionSlot<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        let session = self.lock().pop().unwrap_or_else(|| Session { id: Uuid::new_v4(), last_sequence: 0 });
+        let session =
+            lock(&self.idle).pop().unwrap_or_else(|| Session { id: Uuid::new_v4(), last_sequence: 0 });
         let last_sequence = session.last_sequence.checked_add(1).expect("a session never has 2^64 writes");
         SessionSlot { session: Session { last_sequence, ..session }, _permit: permit }
     }
@@ -56,13 +59,9 @@ impl SessionPool {
     /// Returns the slot's session to the pool, for another write. Call it only if the outcome of the slot's
     /// write is known.
     pub(super) fn settle(&self, slot: SessionSlot<'_>) {
-        let mut idle = self.lock();
+        let mut idle = lock(&self.idle);
         assert!(idle.len() < SESSION_SLOTS_MAX_COUNT, "there are no more sessions than slots");
         idle.push(slot.session);
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Session>> {
-        self.idle.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use aspen_store::mutex::lock;
 use tokio::time::Instant;
 
 use crate::error::storage::Failure;
@@ -105,11 +106,11 @@ impl Activity {
     }
 
     pub(super) fn record(&self) {
-        *self.last.lock().expect("no holder panics") = Instant::now();
+        *lock(&self.last) = Instant::now();
     }
 
     fn last(&self) -> Instant {
-        *self.last.lock().expect("no holder panics")
+        *lock(&self.last)
     }
 
     async fn unless_stalled<T>(&self, limit: Duration, attempt: impl Future<Output = T>) -> Option<T> {

@@ -9,12 +9,13 @@
 //!   member.
 //! - Only the waits for the preferred address are remembered.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::Address;
+use crate::mutex::lock;
 
 /// The client leaves a member once callers have waited for it this long in vain. A healthy member answers
 /// sooner, even from another continent.
@@ -44,13 +45,13 @@ struct Wait {
 impl AbandonedWaits {
     /// Forgets the waits for `address`, which has answered.
     pub(super) fn clear(&self, address: &Address, needs: Needs) {
-        self.lock()[needs as usize].take_if(|wait| wait.address == *address);
+        lock(&self.0)[needs as usize].take_if(|wait| wait.address == *address);
     }
 
     /// Adds a wait for `address` from `began` until now. Returns whether the client should leave that
     /// address.
     pub(super) fn add(&self, address: &Address, needs: Needs, began: Instant) -> bool {
-        let slot = &mut self.lock()[needs as usize];
+        let slot = &mut lock(&self.0)[needs as usize];
         let earlier = slot.take().filter(|wait| wait.address == *address);
         let (total, from) =
             earlier.map_or((Duration::ZERO, began), |wait| (wait.total, wait.counted_until.max(began)));
@@ -61,10 +62,6 @@ impl AbandonedWaits {
         }
         *slot = Some(Wait { address: address.clone(), total, counted_until: now });
         false
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [Option<Wait>; 3]> {
-        self.0.lock().expect("nothing panics under this lock")
     }
 }
 

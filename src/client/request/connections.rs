@@ -14,6 +14,7 @@ use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use crate::in_process::MemberConnector;
+use crate::mutex::lock;
 use crate::session_pool::SESSION_SLOTS_MAX_COUNT;
 
 /// Time after which the client closes an idle connection. It is shorter than the node's idle timeout, so that
@@ -37,7 +38,7 @@ impl Connections {
     }
 
     pub(super) fn current_pool(&self) -> Pool {
-        let mut current = self.current.lock().expect("nothing panics under this lock");
+        let mut current = lock(&self.current);
         current.get_or_insert_with(|| self.empty_pool()).clone()
     }
 
@@ -51,6 +52,6 @@ impl Connections {
 
     /// Makes later requests use this pool, or an empty pool if it is `None`.
     pub(super) fn replace_pool(&self, pool: Option<Pool>) {
-        *self.current.lock().expect("nothing panics under this lock") = pool;
+        *lock(&self.current) = pool;
     }
 }
