@@ -172,7 +172,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     malloc::limit_heaps(config.memory_limit_bytes);
     open_files::raise_limit();
     systemd::speak_for_process();
-    netwatch::configure_node(&config.relay(), config.networks(), config.iroh_addr.ip());
+    netdev::show_only(netwatch::configure_node(&config.relay(), config.networks(), config.iroh_addr.ip()));
     let runtime = NodeRuntime::on_this_thread(config)?;
     // Look up the binary's path now, for a later restart, because a package upgrade may replace the file
     // while the node runs.

@@ -8,8 +8,10 @@ use std::process::ExitCode;
 
 use aspen_cli::{Colours, Shell, Terminal};
 use aspen_client::KnownClusters;
+use aspen_transport::network::endpoint::netwatch;
 
 fn main() -> anyhow::Result<ExitCode> {
+    netdev::show_only(|| Some(netwatch::shown_to_client()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stdout = std::io::stdout();
     let terminal = Terminal {

@@ -1,14 +1,16 @@
 //! The list of network interfaces that netwatch, iroh's network monitor, gets. It has all of the machine's
 //! interfaces, unless the process has chosen some with `show_only`.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::OnceLock;
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::{Ipv4Net, Ipv6Net};
+use nix::net::if_::InterfaceFlags;
 
 use self::ipv6_addr_flags::Ipv6AddrFlags;
-use crate::netlink::{self, Link};
 
-type List = Box<dyn Fn() -> Vec<Interface> + Send + Sync>;
+type List = Box<dyn Fn() -> Option<Vec<IpAddr>> + Send + Sync>;
 
 static SHOWN: OnceLock<List> = OnceLock::new();
 
@@ -26,38 +28,51 @@ pub struct Interface {
 }
 
 impl Interface {
-    /// An interface that is up.
-    pub fn new(name: &str, addresses: impl IntoIterator<Item = IpNet>) -> Self {
-        let mut new = Self { name: name.to_owned(), flags: libc::IFF_UP.cast_unsigned(), ..Self::default() };
-        for net in addresses {
-            match net {
-                IpNet::V4(net) => new.ipv4.push(net),
-                IpNet::V6(net) => new.ipv6.push(net),
+    fn new(name: &str, flags: InterfaceFlags) -> Self {
+        Self { name: name.to_owned(), flags: flags.bits().cast_unsigned(), ..Self::default() }
+    }
+
+    fn add(&mut self, ip: IpAddr) {
+        match ip {
+            IpAddr::V4(ip) => self.ipv4.push(ip.into()),
+            IpAddr::V6(ip) => {
+                self.ipv6.push(ip.into());
+                self.ipv6_scope_ids.push(0);
+                self.ipv6_addr_flags.push(Ipv6AddrFlags::default());
             }
         }
-        new.ipv6_scope_ids = vec![0; new.ipv6.len()];
-        new.ipv6_addr_flags = vec![Ipv6AddrFlags::default(); new.ipv6.len()];
-        new
     }
 }
 
-/// Makes [`get_interfaces`] return the result of `list`. The choice is global to the process, because
+/// Makes [`get_interfaces`] return one interface with the addresses from `list`, or no interface for `None`. The choice is global to the process, because
 /// netwatch passes no arguments that could carry it. Only the first call of this function has an effect.
-pub fn show_only(list: impl Fn() -> Vec<Interface> + Send + Sync + 'static) {
+pub fn show_only(list: impl Fn() -> Option<Vec<IpAddr>> + Send + Sync + 'static) {
     SHOWN.get_or_init(|| Box::new(list));
 }
 
 /// Returns the interfaces that the process has chosen with `show_only`, or else all interfaces. netwatch
 /// calls this when it starts, and after each network change that it detects.
 pub fn get_interfaces() -> Vec<Interface> {
-    if let Some(list) = SHOWN.get() {
-        return list();
+    let Some(list) = SHOWN.get() else { return all_interfaces() };
+    let Some(addresses) = list() else { return Vec::new() };
+    let mut shown = Interface::new("best", InterfaceFlags::IFF_UP);
+    addresses.into_iter().for_each(|ip| shown.add(ip));
+    vec![shown]
+}
+
+/// Lists the interfaces for a process that has chosen none, such as a test or an example.
+fn all_interfaces() -> Vec<Interface> {
+    let mut interfaces = BTreeMap::new();
+    for entry in nix::ifaddrs::getifaddrs().into_iter().flatten() {
+        let new = Interface::new(&entry.interface_name, entry.flags);
+        let interface = interfaces.entry(entry.interface_name).or_insert(new);
+        let Some(address) = entry.address else { continue };
+        let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
+        if let Some(ip) = v4.or(address.as_sockaddr_in6().map(|address| address.ip().into())) {
+            interface.add(ip);
+        }
     }
-    let of_link = |link: &Link| {
-        let up = Interface::new(&link.name, link.addresses.iter().map(|(net, _)| *net));
-        if link.is_down { Interface { flags: 0, ..up } } else { up }
-    };
-    netlink::list().map(|listing| listing.links.values().map(of_link).collect()).unwrap_or_default()
+    interfaces.into_values().collect()
 }
 
 /// A MAC address. The type has no values, because this crate never reports hardware addresses.

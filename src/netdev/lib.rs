@@ -1,19 +1,19 @@
-//! Lists this machine's interfaces for `aspen-transport`, and for netwatch, which is iroh's network monitor.
+//! Lists this machine's interfaces for netwatch, which is iroh's network monitor.
 //!
-//! netwatch is built with this crate instead of `netdev` from crates.io (ADR 0060). So everything outside
-//! [`netlink`] has the names that netwatch expects from `netdev`.
+//! netwatch is built with this crate instead of `netdev` from crates.io (ADR 0060). So everything but
+//! [`show_only`] has the names that netwatch expects from `netdev`. Only Aspen's binaries may depend on this
+//! crate, because a published crate cannot have a patch.
 //!
 //! # Invariants
 //! This crate never reads routes. The original `netdev` lists all routes on the calling thread, which can
 //! take minutes.
 
 pub mod interface;
-pub mod netlink;
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-pub use self::interface::Interface;
+pub use self::interface::{Interface, show_only};
 
 /// The addresses of a router.
 pub struct Gateway {

@@ -9,6 +9,7 @@
 //!   lost.
 
 mod kind;
+mod netlink;
 pub mod networks;
 mod source;
 
@@ -17,10 +18,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use netdev::netlink::{self, Changes, Listing};
 use tokio::sync::watch;
 
 pub(crate) use self::kind::Kind;
+use self::netlink::{Changes, Listing};
 pub(crate) use self::source::{client_source_for, prefer_stable_source, source_for};
 
 /// Shortest pause between a change of the interfaces and listing them again, because changes come in groups.

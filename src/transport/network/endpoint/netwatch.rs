@@ -1,7 +1,9 @@
 //! Controls what netwatch, iroh's network monitor, learns of this machine's interfaces and routes (ADR 0060).
 //!
 //! By default, iroh offers its peers every address that netwatch finds, and netwatch scans the routes after
-//! each change. Neither behavior can be turned off by a setting.
+//! each change. Neither behavior can be turned off by a setting. So both binaries pass the addresses that this
+//! module selects to `src/netdev`, which replaces netwatch's library. A program that embeds a node has the
+//! original library.
 
 use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,7 +14,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use iroh::Endpoint;
 use iroh::endpoint::{BindError, Builder};
-use netdev::interface::{Interface, show_only};
 use netlink_sys::{Socket, SocketAddr};
 use socket2::Domain;
 
@@ -33,14 +34,18 @@ const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 /// sockets and view of the network Aspen must not change.
 static IS_HIDDEN: OnceLock<bool> = OnceLock::new();
 
-/// Configures which of the machine's addresses netwatch, iroh's network monitor, can see in `aspen-node`.
-/// Normally it sees none, so that iroh knows only the addresses that Aspen gives it.
+/// Returns a function that lists the addresses which netwatch, iroh's network monitor, may see in
+/// `aspen-node`. Normally it sees no interface at all (`None`), so that iroh knows only the addresses that Aspen gives it.
 ///
 /// The exception is a node that learns its public address from its relay. iroh asks the relay for that
 /// address only if it has found an interface. So such a node lets iroh see the addresses that `best` selects.
 ///
 /// `bind_ip` is the IP address in the setting `iroh_addr`.
-pub fn configure_node(relay: &Relay, networks: Networks, bind_ip: IpAddr) {
+pub fn configure_node(
+    relay: &Relay,
+    networks: Networks,
+    bind_ip: IpAddr,
+) -> impl Fn() -> Option<Vec<IpAddr>> + use<> {
     interfaces::subscribe();
     let is_hidden = match relay {
         Relay::Disabled => true,
@@ -48,15 +53,12 @@ pub fn configure_node(relay: &Relay, networks: Networks, bind_ip: IpAddr) {
         Relay::Url(url) => RelayMux::is_for(url),
     };
     IS_HIDDEN.set(is_hidden).ok();
-    show_only(
-        move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks, Some(bind_ip)) },
-    );
+    move || (!is_hidden).then(|| best(&interfaces::current(), &networks, Some(bind_ip)))
 }
 
-/// Configures netwatch, iroh's network monitor, for a client's process. It then sees only those of the
-/// machine's addresses that `best` selects.
-pub(crate) fn configure_client() {
-    show_only(|| best(&interfaces::list(), &Networks::default(), None));
+/// Lists the addresses that netwatch, iroh's network monitor, may see in a client's process.
+pub fn shown_to_client() -> Vec<IpAddr> {
+    best(&interfaces::list(), &Networks::default(), None)
 }
 
 /// Whether iroh can see the machine's interfaces, and so offers their addresses to peers by itself.
@@ -64,7 +66,7 @@ pub(crate) fn sees_interfaces() -> bool {
     IS_HIDDEN.get() != Some(&true)
 }
 
-/// Selects which of this machine's `addresses` iroh may see, and returns them as one interface:
+/// Selects which of this machine's `addresses` iroh may see:
 ///
 /// - Those that a node on this machine would announce to its peers if it listened on all interfaces.
 /// - The source addresses of the default routes.
@@ -72,7 +74,7 @@ pub(crate) fn sees_interfaces() -> bool {
 ///   so it must see this address return.
 ///
 /// Addresses that `networks` does not permit are left out. A machine that has no addresses gets loopback.
-fn best(addresses: &[Address], networks: &Networks, bind_ip: Option<IpAddr>) -> Vec<Interface> {
+fn best(addresses: &[Address], networks: &Networks, bind_ip: Option<IpAddr>) -> Vec<IpAddr> {
     let wildcards = [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()];
     let announced = announced::choose(&wildcards, addresses, networks, &Seen::default());
     let rules = networks.resolve(addresses);
@@ -81,7 +83,7 @@ fn best(addresses: &[Address], networks: &Networks, bind_ip: Option<IpAddr>) -> 
     ips.extend(announced.iter().map(std::net::SocketAddr::ip));
     ips.sort_unstable();
     ips.dedup();
-    vec![Interface::new("best", ips.into_iter().map(Into::into))]
+    ips
 }
 
 /// Binds a node's endpoint. After [`configure_node`], it also starts a task that cancels netwatch's

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netdev::netlink::Link;
 use netlink_packet_route::address::AddressHeaderFlags;
 use netlink_packet_route::link::InfoKind;
+
+use super::netlink::Link;
 
 use super::Address;
 

@@ -12,7 +12,7 @@ use crate::network::endpoint::connections::Connections;
 use crate::network::endpoint::dial_gate::DialGate;
 use crate::network::endpoint::quic::{LinkTimeouts, quic_builder};
 use crate::network::endpoint::relay_pass::RelayPass;
-use crate::network::endpoint::{netwatch, reach};
+use crate::network::endpoint::reach;
 use crate::network::outbound::Outbound;
 use crate::network::relay_mux::RelayMux;
 use crate::ticket::client::ClientTicket;
@@ -50,7 +50,6 @@ impl ClientEndpoint {
     /// Opens an endpoint for connecting to the members that the ticket lists.
     pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result<Self, TunnelError> {
         crypto_provider::choose_provider();
-        netwatch::configure_client();
         let key = public_key(&secret_key.public());
         let pass = ticket.secret.as_ref().map(|secret| RelayPass::new(&secret.hash(), &key));
         let outbound = match relays_of(&ticket.members).count() {

@@ -20,34 +20,34 @@ const LINK_HEADERS_BYTES: usize = 32;
 
 /// A network interface.
 #[derive(Default)]
-pub struct Link {
-    pub name: String,
-    pub is_down: bool,
+pub(super) struct Link {
+    pub(super) name: String,
+    pub(super) is_down: bool,
     /// The kind of a virtual interface, such as a bridge. It is `None` for physical interfaces and for
     /// loopback.
-    pub driver: Option<InfoKind>,
+    pub(super) driver: Option<InfoKind>,
     /// If this interface is a port of a bridge or a bond, the interface index of that bridge or bond.
-    pub controller: Option<u32>,
+    pub(super) controller: Option<u32>,
     /// Whether this interface has a peer in another network namespace, as one end of a veth pair can.
-    pub leaves_namespace: bool,
-    pub addresses: Vec<(IpNet, AddressHeaderFlags)>,
+    pub(super) leaves_namespace: bool,
+    pub(super) addresses: Vec<(IpNet, AddressHeaderFlags)>,
 }
 
 /// The interfaces by their index.
-pub struct Listing {
-    pub links: BTreeMap<u32, Link>,
+pub(super) struct Listing {
+    pub(super) links: BTreeMap<u32, Link>,
     /// False if interfaces or addresses changed while the kernel listed them. Even unchanged entries may then
     /// be missing.
-    pub is_complete: bool,
+    pub(super) is_complete: bool,
 }
 
 /// A subscription to the kernel's notifications that interfaces or addresses have changed.
-pub struct Changes(Socket);
+pub(super) struct Changes(Socket);
 
 impl Changes {
     /// Subscribes to changes. `timeout` limits each later wait for a change. Fails if netlink sockets are not
     /// permitted.
-    pub fn subscribe(timeout: Duration) -> io::Result<Self> {
+    pub(super) fn subscribe(timeout: Duration) -> io::Result<Self> {
         let groups = libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
         let mut socket = Socket::new(NETLINK_ROUTE)?;
         // Ignore a failure to subscribe: sandboxes such as gVisor can list addresses, but do not report
@@ -59,12 +59,12 @@ impl Changes {
 
     /// Waits for a change, and returns false if the timeout passes without one. An overflow of the socket's
     /// queue of notifications counts as a change.
-    pub fn wait(&self) -> bool {
+    pub(super) fn wait(&self) -> bool {
         !self.take(0).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Discards the notices that have arrived.
-    pub fn clear(&self) {
+    pub(super) fn clear(&self) {
         while self
             .take(libc::MSG_DONTWAIT)
             .err()
@@ -80,7 +80,7 @@ impl Changes {
 /// Lists the interfaces with their usable addresses. Loopback addresses, IPv6 link-local addresses and
 /// addresses that failed duplicate address detection are left out. Fails if netlink sockets are not
 /// permitted.
-pub fn list() -> io::Result<Listing> {
+pub(super) fn list() -> io::Result<Listing> {
     let mut links = BTreeMap::new();
     let mut take = |message| match message {
         Message::NewLink(message) => {
