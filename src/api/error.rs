@@ -5,7 +5,7 @@ mod peer;
 use aspen_model::json::{ErrorBody, ErrorForm, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
 use aspen_model::{
     AgentError, AuthError, ClusterError, ClusterId, KvError, NodeId, ParseNodeIdError, ParseTicketIdError,
-    RestoreId,
+    RestoreId, code,
 };
 use axum::Json;
 use axum::http::{Method, StatusCode, header};
@@ -174,54 +174,56 @@ impl ApiError {
             Self::Form(error) => (error.code(), error.action()),
             Self::Peer(error) => (error.code(), error.action()),
             Self::Agent(error) => (error.code(), error.action()),
-            Self::BadNodeId(_) => ("bad_request", "use a node ID that GET /cluster lists"),
-            Self::BadTicketId(_) => ("bad_request", "use a ticket ID that GET /tickets lists"),
+            Self::BadNodeId(_) => (code::BAD_REQUEST, "use a node ID that GET /cluster lists"),
+            Self::BadTicketId(_) => (code::BAD_REQUEST, "use a ticket ID that GET /tickets lists"),
             Self::BadPath { .. } => (
-                "bad_request",
+                code::BAD_REQUEST,
                 "correct the path and the query, which must be percent-encoded UTF-8; GET /openapi.json describes them",
             ),
             Self::BadJson(_) => {
-                ("bad_json", "correct the body; docs/http-api.md and GET /openapi.json describe it")
+                (code::BAD_JSON, "correct the body; docs/http-api.md and GET /openapi.json describe it")
             }
-            Self::NoChange => ("bad_request", "send at least one of \"voters\", \"promote\" and \"remove\""),
+            Self::NoChange => {
+                (code::BAD_REQUEST, "send at least one of \"voters\", \"promote\" and \"remove\"")
+            }
             Self::OwnSuccessor { .. } => (
                 "node_id_taken",
                 "pass the ticket of another node. A machine that lost its data and can heal needs no command: the leader removes its old ID, and assigns a new one. `aspen member list` shows whether that has happened, and `aspen doctor` what it waits for",
             ),
-            Self::OutOfBounds { .. } => ("bad_request", "send a number in that range"),
+            Self::OutOfBounds { .. } => (code::BAD_REQUEST, "send a number in that range"),
             Self::TimeTooOld { .. } => {
-                ("time_too_old", "use a later time, a revision that `aspen history` lists, or a backup")
+                (code::TIME_TOO_OLD, "use a later time, a revision that `aspen history` lists, or a backup")
             }
-            Self::FutureTime { .. } => ("future_time", "check the time and its zone"),
+            Self::FutureTime { .. } => (code::FUTURE_TIME, "check the time and its zone"),
             Self::TimesAhead { .. } => (
                 "times_ahead",
                 "use a revision that `aspen history` lists instead of a time, and check the members' clocks",
             ),
             // Released nodes end such a watch with this code, so it must stay stable.
             Self::BinaryChange { .. } => (
-                "bad_request",
+                code::BAD_REQUEST,
                 "watch again from that revision with encoding=base64, and send the key or prefix in base64 too",
             ),
             Self::CatalogLost { .. } => {
                 ("bad_restore", "begin again with a new ID, and send the catalog before the chunks")
             }
-            Self::BrokenBody { .. } => ("broken_body", "send the request again"),
-            Self::BodyTooLarge { .. } => ("body_too_large", "split the request into smaller ones"),
+            Self::BrokenBody { .. } => (code::BROKEN_BODY, "send the request again"),
+            Self::BodyTooLarge { .. } => (code::BODY_TOO_LARGE, "split the request into smaller ones"),
             Self::WrongContentType { .. } => {
                 ("wrong_content_type", "send the header 'content-type: application/json'")
             }
             Self::UnknownPath { .. } => {
-                ("unknown_path", "see docs/http-api.md or GET /openapi.json for the valid paths")
+                (code::UNKNOWN_PATH, "see docs/http-api.md or GET /openapi.json for the valid paths")
             }
             Self::WrongMethod { .. } => {
                 ("wrong_method", "use a method that the response header 'allow' lists")
             }
             Self::Unauthorized { .. } => (
-                "unauthorized",
+                code::UNAUTHORIZED,
                 "send the header 'authorization: Bearer TOKEN'. A user gets a token by sending the name and the password to POST /v3/auth/authenticate, and again when it has expired. A client token or the node's token works too",
             ),
             Self::BadClusterId { .. } => {
-                ("bad_request", "send the ID that GET /cluster shows, or omit the header")
+                (code::BAD_REQUEST, "send the ID that GET /cluster shows, or omit the header")
             }
             Self::OtherCluster { own, asked } if own.is_related_to(*asked) => (
                 OTHER_CLUSTER,
@@ -237,23 +239,23 @@ impl ApiError {
                 "use the node's IP address or localhost, add the name to allowed_hosts, or set http_token_file on the node and send the token to its TCP port",
             ),
             Self::NotOperator { .. } => (
-                "not_operator",
+                code::NOT_OPERATOR,
                 "run the command with sudo, log in as a user with the role root, or set http_token_file on the node and send the token",
             ),
             Self::OperatorUnknown { .. } => (
-                "not_operator",
+                code::NOT_OPERATOR,
                 "connect directly from the node's own machine, or set http_token_file on the node and send the token",
             ),
             Self::TooMany { .. } | Self::OpenFull { .. } => {
-                ("overloaded", "retry later, or use another member")
+                (code::OVERLOADED, "retry later, or use another member")
             }
-            Self::ConnectionsFull { .. } => ("overloaded", "close idle connections, then retry"),
-            Self::BodiesFull { .. } => ("overloaded", "retry in a moment"),
+            Self::ConnectionsFull { .. } => (code::OVERLOADED, "close idle connections, then retry"),
+            Self::BodiesFull { .. } => (code::OVERLOADED, "retry in a moment"),
             Self::Timeout { .. } => (
-                "timeout",
+                code::TIMEOUT,
                 "retry; for a write, use the same session and sequence, or first read the keys to check its outcome",
             ),
-            Self::Panicked => ("internal", "report this bug, and include the node's log"),
+            Self::Panicked => (code::INTERNAL, "report this bug, and include the node's log"),
         };
         ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
     }
@@ -506,7 +508,7 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let status = self.status();
         let error = self.body();
-        let is_overload = error.code == "overloaded";
+        let is_overload = error.code == code::OVERLOADED;
         let mut response = (status, Json(ErrorForm { error })).into_response();
         if is_overload {
             response.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));

@@ -9,8 +9,8 @@ use std::io;
 use std::path::PathBuf;
 
 use aspen_client::{Address, ClientError};
-use aspen_model::Revision;
 use aspen_model::json::ErrorBody;
+use aspen_model::{Revision, code};
 use aspen_store::copies::backup::BackupError;
 
 use self::author::AuthorError;
@@ -104,7 +104,7 @@ impl Error {
             Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
             Self::BackupInProgress { .. } => ("busy_file", "wait for it to finish, or choose another file"),
             Self::HistoryGone(_) => (
-                "compacted",
+                code::COMPACTED,
                 "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`. With a chain, keep your `--at` or `--rev`",
             ),
             Self::RevisionsMissing { .. } => (
@@ -114,7 +114,7 @@ impl Error {
             Self::RevisionNotReached { .. } => ("bad_input", "end at an earlier revision"),
             Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
             Self::NoCatalog { .. } => ("bad_input", "restore or copy the file as it is"),
-            Self::BadExport(error) => ("bad_json", error.action()),
+            Self::BadExport(error) => (code::BAD_JSON, error.action()),
             Self::ExportTooLarge { .. } => ("input_too_large", "export longer prefixes, or take a backup"),
             Self::Stopped => ("interrupted", "repeat the command"),
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::json::RestoreReportForm;
-use aspen_model::{BackupCatalog, ClusterVersion, RestoreId, RestoreStep};
+use aspen_model::{BackupCatalog, ClusterVersion, RestoreId, RestoreStep, code};
 use tokio::time::Instant;
 
 use crate::error::CliError;
@@ -59,7 +59,7 @@ pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
 }
 
 pub(super) fn lacks_permission(error: &ClientError) -> bool {
-    matches!(error.code(), "not_operator" | "permission_denied")
+    matches!(error.code(), code::NOT_OPERATOR | code::PERMISSION_DENIED)
 }
 
 pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatalog) -> Result<(), CliError> {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
 use aspen_model::duration::human_ms;
 use aspen_model::{
-    ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest, Role,
+    ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest, Role, code,
 };
 
 use super::args::{MemberCommand, MemberRef};
@@ -159,7 +159,7 @@ async fn demote_or_remove(
     change: MembershipChange,
 ) -> Result<MembershipChanged, ClientError> {
     match client.change_membership(MembershipChange { force: false, ..change.clone() }).await {
-        Err(ClientError::Refused { error, .. }) if change.force && error.code == "quorum_at_stake" => {
+        Err(ClientError::Refused { error, .. }) if change.force && error.code == code::QUORUM_AT_STAKE => {
             terminal.note(&format!("forcing the {what} despite this risk: {}", error.message));
             client.change_membership(change).await
         }

@@ -1,6 +1,7 @@
 //! `aspen du`: the sizes of prefixes, and the largest keys.
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::code;
 use aspen_model::json::{DuForm, DuReplyForm, SizeForm};
 use bytesize::ByteSize;
 
@@ -30,7 +31,7 @@ pub(super) async fn run(
 /// `permission_denied` it suggests a prefix that the user may read.
 pub(crate) fn explain(mut failure: ClientError) -> ClientError {
     if let ClientError::Refused { error, .. } = &mut failure
-        && error.code == "permission_denied"
+        && error.code == code::PERMISSION_DENIED
     {
         error.action = format!("pass a prefix whose keys you may all read, or {}", error.action);
     }

@@ -12,7 +12,7 @@ use aspen_backup::history::{self, AuthorName, Count, Window};
 use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
 use aspen_client::{ClientError, KvClient};
-use aspen_model::{KeyRange, Revision};
+use aspen_model::{KeyRange, Revision, code};
 
 use self::listing::Listing;
 use super::args::HistoryArgs;
@@ -94,11 +94,11 @@ async fn of_cluster(
 ) -> Result<(), CliError> {
     let HistoryArgs { from, since, rev, at, keys_only, summary, .. } = *listing.args;
     let after = match past::revision(client, from.map(|from| from - 1), since).await {
-        Err(error) if error.body().code == "time_too_old" => None,
+        Err(error) if error.body().code == code::TIME_TOO_OLD => None,
         after => after?,
     };
     let through = match past::revision(client, rev, at).await {
-        Err(error) if error.body().code == "future_time" => None,
+        Err(error) if error.body().code == code::FUTURE_TIME => None,
         through => through?,
     };
     let window = Window { after, through };
@@ -155,7 +155,7 @@ async fn read_start<'c>(
 ) -> Result<Rows<'c>, Error> {
     let read = |revision| Rows::of_cluster(client, range.clone().into(), At::Revision(revision).into());
     match read(revision).await {
-        Err(Error::Client(error)) if error.code() == "compacted" => read(revision.next()).await,
+        Err(Error::Client(error)) if error.code() == code::COMPACTED => read(revision.next()).await,
         rows => rows,
     }
 }
@@ -203,7 +203,7 @@ async fn of_backup(
 /// Extends the advice for a missing permission, because a period without a key covers all keys.
 fn explain(mut failure: CliError) -> CliError {
     if let CliError::Client(ClientError::Refused { error, .. }) = &mut failure
-        && error.code == "permission_denied"
+        && error.code == code::PERMISSION_DENIED
     {
         error.action = format!("select only your own keys with --prefix, or {}", error.action);
     }

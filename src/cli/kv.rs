@@ -9,7 +9,9 @@ use aspen_client::{ClientError, Deleted, KvClient};
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::json::{Encoding, KeyValueForm, OpResultForm, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
-use aspen_model::{Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest, key_count, limits, signed};
+use aspen_model::{
+    Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest, code, key_count, limits, signed,
+};
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -215,7 +217,7 @@ pub(super) async fn compact(
     let reply = match client.compact(Revision::from(signed(revision))).await {
         // A node of release 0.1.1 returns an error if the history is already compacted that far. Treat that
         // as a success.
-        Err(ClientError::Refused { error, .. }) if error.code == "compacted" => {
+        Err(ClientError::Refused { error, .. }) if error.code == code::COMPACTED => {
             Reply { revision: signed(client.health().await?.revision), ..Reply::default() }
         }
         reply => reply?,

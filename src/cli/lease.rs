@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::code;
 use aspen_model::json::Encoding;
 use data_encoding::BASE64;
 
@@ -76,7 +77,7 @@ async fn keep_alive(
 /// Explains a failed revocation. If a retry finds no lease, the attempt whose reply was lost has probably
 /// revoked it.
 fn explain_revocation(error: ClientError, id: u64) -> CliError {
-    if error.code() == "lease_not_found" && error.is_outcome_unknown() {
+    if error.code() == code::LEASE_NOT_FOUND && error.is_outcome_unknown() {
         return CliError::LeaseGone { id, source: Box::new(error.into()) };
     }
     explain_id(error, id).into()
@@ -87,7 +88,7 @@ fn explain_revocation(error: ClientError, id: u64) -> CliError {
 /// returned unchanged.
 pub(super) fn explain_id(mut error: ClientError, id: u64) -> ClientError {
     if let ClientError::Refused { error, .. } = &mut error
-        && error.code == "lease_not_found"
+        && error.code == code::LEASE_NOT_FOUND
         && let Ok(decimal @ 10..) = format!("{id:x}").parse::<u64>()
     {
         error.action = format!(

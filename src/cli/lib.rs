@@ -78,6 +78,7 @@ use aspen_bench::http::HttpNodes;
 use aspen_client::environment::DEFAULT_ADDR;
 use aspen_client::token::HttpToken;
 use aspen_client::{KnownClusters, KvClient, Login};
+use aspen_model::code;
 use clap::CommandFactory;
 
 /// Runs one command, prints its results or its error, and returns its exit code.
@@ -195,7 +196,7 @@ async fn client_for(
         Ok(None) => "warning: authentication is disabled, so the user's password and roles are not checked",
         // The login can fail for lack of a quorum even if authentication is disabled, because a node needs a
         // quorum to confirm that it is disabled. In that case, run `status` and `doctor` without logging in.
-        Err(error) if is_diagnostic && matches!(error.code(), "no_quorum" | "timeout") => {
+        Err(error) if is_diagnostic && matches!(error.code(), code::NO_QUORUM | code::TIMEOUT) => {
             globals.login = None;
             client = client_with(globals, None, known)?;
             "warning: the cluster cannot check the login now, so the command runs without it"

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use aspen_client::{ClientError, Held, KvClient};
-use aspen_model::KeyValue;
+use aspen_model::{KeyValue, code};
 use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt};
 use rustix::process::Signal;
@@ -259,7 +259,7 @@ impl Claim {
                     });
                 }
                 Err(error) if time_left().is_zero() || leave.is_cancelled() => return Err(error.into()),
-                Err(error) if error.code() == "lease_not_found" => {}
+                Err(error) if error.code() == code::LEASE_NOT_FOUND => {}
                 Err(error) => outage.pause(terminal, error).await?,
             }
         }

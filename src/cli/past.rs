@@ -1,7 +1,7 @@
 //! Resolves `--at` or `--rev` to a revision of the cluster.
 
 use aspen_client::{ClientError, KvClient};
-use aspen_model::Revision;
+use aspen_model::{Revision, code};
 
 use crate::args::Moment;
 use crate::error::CliError;
@@ -29,13 +29,13 @@ pub(crate) fn explain(mut failure: ClientError) -> ClientError {
         error.message = format!("{}; the earliest time is {}", error.message, time_of(earliest_ms));
     } else if let Some(now_ms) = error.number("now_ms") {
         error.message = format!("{}; the cluster's time is {}", error.message, time_of(now_ms));
-    } else if error.code == "cluster_version" {
+    } else if error.code == code::CLUSTER_VERSION {
         error.message = format!("revisions have no times yet, because {}", error.message);
         error.action = format!(
             "find the revision with `aspen history`, and pass it to --rev. To give later revisions times, {}",
             error.action
         );
-    } else if error.code == "unknown_path" {
+    } else if error.code == code::UNKNOWN_PATH {
         "this node's release is too old for that: upgrade it, or use an upgraded member"
             .clone_into(&mut error.action);
     }

@@ -18,7 +18,7 @@ use aspen_backup::reader::{BackupReader, Whole, check_file};
 use aspen_backup::source::Source;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::json::RestoreReplyForm;
-use aspen_model::{RestoreId, RestoreStep, key_count};
+use aspen_model::{RestoreId, RestoreStep, code, key_count};
 use aspen_store::copies::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
@@ -108,7 +108,7 @@ async fn begin(
         // The cluster is empty now. Still begin again with `replace` set, because `--replace` must also cover
         // keys that are written before the restore is committed.
         Ok(_) => {}
-        Err(ClientError::Refused { error, .. }) if error.code == "not_empty" => {
+        Err(ClientError::Refused { error, .. }) if error.code == code::NOT_EMPTY => {
             let number = |name| error.number(name).unwrap_or_default();
             let (keys, at) = (number("keys"), number("revision"));
             if !replace {

@@ -20,6 +20,7 @@ use aspen_access::generate_client_token;
 use aspen_client::environment::Environment;
 use aspen_client::token::HttpToken;
 use aspen_client::{ClientError, KvClient, Login};
+use aspen_model::code;
 use aspen_model::json::RightsForm;
 
 use self::token_file::{TokenFile, find_pending};
@@ -77,7 +78,7 @@ impl Rotation<'_> {
                 }
                 return Err(self.explain_refusal(error, &file.path).await);
             }
-            Err(CliError::Client(error)) if error.code() == "not_found" => {
+            Err(CliError::Client(error)) if error.code() == code::NOT_FOUND => {
                 // No token of a revoked client is valid.
                 std::fs::remove_file(&file.pending).ok();
                 return Err(error.into());
@@ -221,12 +222,12 @@ impl Rotation<'_> {
 }
 
 fn refuses_credentials(error: &ClientError) -> bool {
-    matches!(error.code(), "unauthorized" | "unauthenticated" | "not_admitted")
+    matches!(error.code(), code::UNAUTHORIZED | code::UNAUTHENTICATED | code::NOT_ADMITTED)
 }
 
 /// Whether the cluster is below version 6. A node of an older release does not know the route.
 fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error.code(), "cluster_version" | "unknown_path")
+    matches!(error.code(), code::CLUSTER_VERSION | code::UNKNOWN_PATH)
 }
 
 /// Builds the command that adds a client with these permissions. Returns `None` for a client that may use no

@@ -18,6 +18,7 @@ use std::{env, process};
 
 use aspen_client::environment::{self, context};
 use aspen_client::{KnownClusters, Login};
+use aspen_model::code;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use rustyline::error::ReadlineError;
@@ -125,7 +126,7 @@ impl Shell {
                     &format!(" ({})", health.detail),
                 )?;
             }
-            Err(error) if self.globals.login.is_some() && error.code() == "unauthenticated" => {
+            Err(error) if self.globals.login.is_some() && error.code() == code::UNAUTHENTICATED => {
                 return Err(error.into());
             }
             Err(error) => {

@@ -10,8 +10,8 @@ use aspen_backup::reader::check_file;
 use aspen_backup::selection::Selection;
 use aspen_backup::source::Source;
 use aspen_client::KvClient;
-use aspen_model::Revision;
 use aspen_model::clock::now_ms;
+use aspen_model::{Revision, code};
 
 use crate::args::{Moment, OfflineArgs, SourceArgs};
 use crate::backup::warn_of_exposed_secrets;
@@ -61,7 +61,10 @@ impl<'a> Stored<'a> {
             }
             // This cluster does not record the times of revisions, so this machine's clock is used.
             Err(error)
-                if matches!(error.code(), "unknown_path" | "cluster_version" | "unsupported_by_backend") => {}
+                if matches!(
+                    error.code(),
+                    code::UNKNOWN_PATH | code::CLUSTER_VERSION | code::UNSUPPORTED_BY_BACKEND
+                ) => {}
             Err(error) => return Err(error.into()),
         }
         Ok(())

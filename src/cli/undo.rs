@@ -13,7 +13,7 @@ use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
 use aspen_backup::undo::{Action, AuthoredChanges, Basis, LastChanges, Plan, Revisions, Rules};
 use aspen_client::{ClientError, KvClient};
-use aspen_model::{KeyRange, Revision};
+use aspen_model::{KeyRange, Revision, code};
 
 use crate::args::UndoArgs;
 use crate::authors::{self, Origin};
@@ -175,13 +175,15 @@ impl<'a> Undo<'a> {
 fn explain(error: CliError, revisions: Option<Revisions>, args: &UndoArgs) -> CliError {
     let is_by_author_from_chain = args.by.is_some() && args.backup.is_some();
     let action = match &error {
-        CliError::Client(error) if error.code() == "compacted" && is_by_author_from_chain => UNTIL_NOW_ACTION,
+        CliError::Client(error) if error.code() == code::COMPACTED && is_by_author_from_chain => {
+            UNTIL_NOW_ACTION
+        }
         CliError::Backup(Error::RevisionsMissing { .. }) if is_by_author_from_chain => UNTIL_NOW_ACTION,
-        CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,
-        CliError::Client(error) if error.code() == "time_too_old" && args.backup.is_none() => {
+        CliError::Client(error) if error.code() == code::COMPACTED => HISTORY_GONE_ACTION,
+        CliError::Client(error) if error.code() == code::TIME_TOO_OLD && args.backup.is_none() => {
             HISTORY_GONE_ACTION
         }
-        CliError::Client(error) if error.code() == "permission_denied" => PERMISSION_ACTION,
+        CliError::Client(error) if error.code() == code::PERMISSION_DENIED => PERMISSION_ACTION,
         CliError::Backup(Error::Chain(SingleBackup { .. } | NotCovered { .. } | Broken { .. })) => {
             CHAIN_ACTION
         }

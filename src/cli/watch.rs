@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aspen_client::{Changes, ClientError, KvClient};
 use aspen_model::json::{ChangeForm, ChangesForm, Encoding, FormError, KeyValueForm};
-use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision};
+use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision, code};
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
@@ -191,7 +191,7 @@ impl Watcher<'_, '_> {
             tokio::select! {
                 next = watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)) => match next {
                     Ok(_) => break,
-                    Err(error) if ["compacted", "future_revision"].contains(&error.code()) => return Ok(()),
+                    Err(error) if [code::COMPACTED, code::FUTURE_REVISION].contains(&error.code()) => return Ok(()),
                     Err(error) => self.outage.pause(self.terminal, error).await?,
                 },
                 () = &mut left_lagging_member => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{Reply, RestoreStep, Revision};
+use aspen_model::{Reply, RestoreStep, Revision, code};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -93,7 +93,7 @@ impl KvClient {
         match self.open_backup(&format!("/backup/at?revision={revision}&{query}")).await {
             // A node of release 0.1.3 refuses the format parameters on `/backup/at`, because it does not know
             // them. Retry without them.
-            Err(error) if format == BackupFormat::Automatic && error.code() == "bad_request" => {
+            Err(error) if format == BackupFormat::Automatic && error.code() == code::BAD_REQUEST => {
                 self.backup_at(revision).await
             }
             opened => opened,

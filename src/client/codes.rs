@@ -1,24 +1,18 @@
 //! Which error codes allow another attempt.
 
-use aspen_model::KvError;
-use aspen_model::json::OTHER_CLUSTER;
-
-/// The node found no leader with a quorum in time.
-pub(super) const NO_QUORUM: &str = "no_quorum";
-
-/// The node is no longer a member.
-pub(super) const REMOVED: &str = "removed";
+use aspen_model::{KvError, code};
 
 /// Error codes after which a retry may succeed, in addition to [`KvError::TRANSIENT_CODES`]. A request that
 /// failed with one of them has changed nothing.
-const TRANSIENT: [&str; 3] = ["backups_full", "broken_body", OTHER_CLUSTER];
+const TRANSIENT: [&str; 3] = [code::BACKUPS_FULL, code::BROKEN_BODY, code::OTHER_CLUSTER];
 
 /// Error codes that mean that the request may or may not have taken effect.
-pub(crate) const UNCERTAIN: [&str; 5] = ["outcome_unknown", "timeout", "stopping", "storage", "internal"];
+pub(crate) const UNCERTAIN: [&str; 5] =
+    [code::OUTCOME_UNKNOWN, code::TIMEOUT, code::STOPPING, code::STORAGE, code::INTERNAL];
 
 /// Error codes for a request that a member forwards to one specific node. They mean that the target node has
 /// failed, not the forwarding member. So a retry through another member would give the same error.
-const OF_A_NODE: [&str; 3] = ["node_unreachable", "node_silent", "node_busy"];
+const OF_A_NODE: [&str; 3] = [code::NODE_UNREACHABLE, code::NODE_SILENT, code::NODE_BUSY];
 
 /// Whether the cluster was unable to serve the request, as opposed to refusing it.
 pub(super) fn is_unavailable(code: &str) -> bool {

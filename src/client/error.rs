@@ -1,15 +1,14 @@
 //! Errors of the client library, for its callers.
 
 use aspen_model::json::{ErrorBody, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
-use aspen_model::{ClusterId, KvError};
+use aspen_model::{ClusterId, KvError, code};
 use bytes::Bytes;
 
 use super::Address;
-use crate::codes::NO_QUORUM;
 use crate::unreached::{Unreached, certificate_advice, denial};
 
 /// Codes whose error message already says that the outcome is unknown.
-const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
+const UNKNOWN_OUTCOME_CODES: [&str; 2] = [code::OUTCOME_UNKNOWN, code::TIMEOUT];
 
 /// Advice for when an address answers with a different cluster ID than the one that an earlier run saved for
 /// it.
@@ -195,7 +194,7 @@ impl ClientError {
             Some(_) if matches!(self, Self::OtherCluster { .. }) => {
                 return "check in both clusters whether the request took effect, and use addresses of only one cluster";
             }
-            Some(Effect::Write) if self.code() == NO_QUORUM => {
+            Some(Effect::Write) if self.code() == code::NO_QUORUM => {
                 return "restart members until a majority of the voters is running, then read the keys to see whether the write took effect. Only if the majority is permanently lost, create a new cluster from a surviving node with `aspen-node recover`";
             }
             Some(Effect::Write) => return "read the keys to see whether the write took effect",

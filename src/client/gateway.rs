@@ -6,11 +6,10 @@
 
 use aspen_model::AuthNoun::{Role, User};
 use aspen_model::json::{ErrorBody, ErrorForm};
-use aspen_model::{AuthError, KvError};
+use aspen_model::{AuthError, KvError, code};
 use hyper::StatusCode;
 use serde::Deserialize;
 
-use crate::codes::NO_QUORUM;
 use crate::login::Login;
 use crate::retry::Attempt;
 
@@ -72,16 +71,18 @@ impl Subject {
 
 fn other_error(status: StatusCode, text: &str) -> ErrorBody {
     let (code, action) = match (status.as_u16(), text) {
-        (_, "no leader") => return ErrorBody::new(NO_QUORUM, "the node reaches no leader", CHECK_STATUS),
-        (_, "mvcc: database space exceeded") => ("disk_full", CHECK_STATUS),
-        (_, "server stopped") => ("stopping", CHECK_STATUS),
-        (401, _) => ("unauthorized", "send a token that the node accepts"),
-        (403, _) => ("permission_denied", "repeat the request as an administrator"),
-        (429, _) => ("overloaded", CHECK_STATUS),
-        (501, _) => ("unsupported_by_backend", "use the node's token, because this backend has no users"),
-        (503 | 504, _) => ("timeout", CHECK_STATUS),
-        (500.., _) => ("internal", CHECK_STATUS),
-        _ => ("bad_request", "correct that, and try again"),
+        (_, "no leader") => {
+            return ErrorBody::new(code::NO_QUORUM, "the node reaches no leader", CHECK_STATUS);
+        }
+        (_, "mvcc: database space exceeded") => (code::DISK_FULL, CHECK_STATUS),
+        (_, "server stopped") => (code::STOPPING, CHECK_STATUS),
+        (401, _) => (code::UNAUTHORIZED, "send a token that the node accepts"),
+        (403, _) => (code::PERMISSION_DENIED, "repeat the request as an administrator"),
+        (429, _) => (code::OVERLOADED, CHECK_STATUS),
+        (501, _) => (code::UNSUPPORTED_BY_BACKEND, "use the node's token, because this backend has no users"),
+        (503 | 504, _) => (code::TIMEOUT, CHECK_STATUS),
+        (500.., _) => (code::INTERNAL, CHECK_STATUS),
+        _ => (code::BAD_REQUEST, "correct that, and try again"),
     };
     ErrorBody::new(code, text, action)
 }

@@ -5,7 +5,9 @@
 
 use aspen_model::json::ErrorBody;
 use aspen_model::response_op::Response;
-use aspen_model::{DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use aspen_model::{
+    DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest, code,
+};
 use bytes::Bytes;
 
 use crate::{ClientError, KvClient};
@@ -94,7 +96,7 @@ impl Unsupported {
     /// member, may have taken effect.
     pub(super) fn explain(self, mut failure: ClientError) -> ClientError {
         if let ClientError::Refused { error, address, .. } = &mut failure
-            && error.code == "bad_json"
+            && error.code == code::BAD_JSON
         {
             let message = format!("the member at {address} {self}, because its release is older than 0.1.8");
             **error = ErrorBody::new(self.code(), message, "upgrade all members to 0.1.8 or later");

@@ -14,7 +14,7 @@ mod renewal;
 use std::time::Duration;
 
 use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
-use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Reply, Revision, TxnRequest};
+use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Reply, Revision, TxnRequest, code};
 use bytes::Bytes;
 use hyper::Method;
 
@@ -161,7 +161,7 @@ impl KvClient {
             }
             let mut watch = self.watch(&KeyRange::key(key.clone()), Some(read.revision.next()))?;
             match tokio::time::timeout(REREAD_INTERVAL, watch.next()).await {
-                Ok(Err(error)) if error.code() != "compacted" => return Err(error),
+                Ok(Err(error)) if error.code() != code::COMPACTED => return Err(error),
                 _ => {}
             }
         }
@@ -204,5 +204,5 @@ fn created_at(created: Revision) -> impl Fn(&KeyValue) -> bool + Copy {
 }
 
 fn is_lease_gone(error: &ClientError) -> bool {
-    error.code() == "lease_not_found"
+    error.code() == code::LEASE_NOT_FOUND
 }

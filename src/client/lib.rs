@@ -178,7 +178,7 @@ use aspen_model::request::Op;
 use aspen_model::response_op::Response;
 use aspen_model::{
     ClusterId, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, ReadReply, Reply, Request,
-    ResponseOp, Revision, TxnRequest, limits, next_key, signed,
+    ResponseOp, Revision, TxnRequest, code, limits, next_key, signed,
 };
 
 /// Default timeout for a read or a write, including retries.
@@ -515,7 +515,7 @@ impl KvClient {
                     Ok(range.clone())
                 }
                 Err(refused)
-                    if matches!(&refused, ClientError::Refused { error, .. } if error.code == "deletes_too_much")
+                    if matches!(&refused, ClientError::Refused { error, .. } if error.code == code::DELETES_TOO_MUCH)
                         && !refused.is_outcome_unknown()
                         && (is_all || part_keys > 1) =>
                 {
@@ -583,8 +583,8 @@ impl KvClient {
     fn write(&self, request: Request, deadline: Deadline) -> Pending<'_, Reply> {
         Box::pin(async move {
             request.validate()?;
-            // Send a read-only transaction without a session, so that the cluster need not write it to the Raft
-            // log.
+            // Send a read-only transaction without a session, so that the cluster need not write it to the
+            // Raft log.
             if matches!(request.op(), Op::Txn(txn) if txn.only_reads()) {
                 return self.send_write(&request, deadline).await;
             }
@@ -640,7 +640,7 @@ impl KvClient {
         match self.read_until(read, deadline).await {
             // The client may lack the permission to read this key. It then takes the revision from the health
             // check.
-            Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
+            Err(ClientError::Refused { error, .. }) if error.code == code::PERMISSION_DENIED => {
                 self.note_revision(Revision(self.health().await?.revision));
                 Ok(())
             }
@@ -698,7 +698,7 @@ impl KvClient {
 /// earlier attempt may have been applied.
 fn newer_since(error: &ClientError) -> Option<Revision> {
     match error {
-        ClientError::Refused { error, outcome_unknown: None, .. } if error.code == "session_expired" => {
+        ClientError::Refused { error, outcome_unknown: None, .. } if error.code == code::SESSION_EXPIRED => {
             error.number("forgotten").map(|revision| signed(revision).into())
         }
         _ => None,

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use aspen_model::code;
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -78,6 +79,6 @@ fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Err
 /// node that has no bearer token configured falls back to checking the sender's Unix user ID, and returns
 /// that code if the check fails.
 pub(super) fn may_have_expired(error: &ClientError) -> bool {
-    matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
+    matches!(error.code(), code::UNAUTHENTICATED | code::UNAUTHORIZED | code::NOT_OPERATOR)
         || matches!(error, ClientError::NotUnderstood { status: 401, .. })
 }

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{EventType, KeyRange, KeyValue, Revision, next_key};
+use aspen_model::{EventType, KeyRange, KeyValue, Revision, code, next_key};
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 use serde::de::DeserializeOwned;
@@ -278,7 +278,7 @@ impl<T> Source<T> {
         let deadline = Deadline::after(self.client.inner.timeout);
         loop {
             match self.list().await {
-                Err(error) if error.code() == "compacted" && !deadline.has_passed() => {}
+                Err(error) if error.code() == code::COMPACTED && !deadline.has_passed() => {}
                 listed => return listed,
             }
         }

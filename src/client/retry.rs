@@ -5,7 +5,8 @@
 
 use std::any::Any;
 
-use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
+use aspen_model::code;
+use aspen_model::json::{ErrorBody, ErrorForm};
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
@@ -13,12 +14,13 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::address::hinted;
 use super::{Address, ClientError};
-use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, is_retryable};
+use crate::codes::{UNCERTAIN, is_retryable};
 use crate::error::ClusterMismatch;
 use crate::unreached::denial;
 
 /// Error codes that a node would keep returning, so the request is worth retrying only at another node.
-const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
+const LASTING: [&str; 5] =
+    [code::NOT_INITIALIZED, code::DISK_STALLED, code::MEMBER_REFUSED, code::REMOVED, code::OTHER_CLUSTER];
 
 /// The outcome of one attempt.
 pub(super) enum Attempt {
@@ -109,7 +111,9 @@ impl Again {
     pub(super) fn outlook(&self) -> RetryOutlook {
         match &self.error {
             Some(error) if LASTING.contains(&error.code()) || !error.is_unavailable() => RetryOutlook::None,
-            Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => RetryOutlook::Little,
+            Some(error) if [code::NO_QUORUM, code::READ_TIMED_OUT].contains(&error.code()) => {
+                RetryOutlook::Little
+            }
             None if denial(&self.reason).is_some() => RetryOutlook::None,
             // No node received the request.
             None if !self.unsure => RetryOutlook::Little,
@@ -121,7 +125,7 @@ impl Again {
     /// the request later.
     pub(super) fn is_from_member(&self) -> bool {
         matches!(&self.error, Some(ClientError::Refused { error, .. })
-            if is_retryable(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
+            if is_retryable(&error.code) && ![code::NOT_INITIALIZED, code::REMOVED].contains(&error.code.as_str()))
     }
 
     /// Whether the attempt failed because it reached a node of a different cluster.
@@ -130,8 +134,8 @@ impl Again {
     }
 }
 
-/// Decides what follows an attempt. The reply is an `R`. `also_answer` is an error status whose body is parsed
-/// as a normal reply.
+/// Decides what follows an attempt. The reply is an `R`. `also_answer` is an error status whose body is
+/// parsed as a normal reply.
 pub(super) fn judge<R: Decodable>(
     also_answer: Option<StatusCode>,
     address: &Address,
@@ -194,7 +198,7 @@ pub(super) fn judge_stream(_: Option<StatusCode>, address: &Address, attempt: At
 pub(super) fn judge_membership(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> RetryDecision {
     if let Attempt::Answered { body, .. } = attempt
         && let Ok(answer) = serde_json::from_slice::<serde_json::Value>(&body)
-        && !matches!(answer["state"].as_str(), Some("waiting_for_init" | REMOVED))
+        && !matches!(answer["state"].as_str(), Some("waiting_for_init" | "removed"))
     {
         return RetryDecision::Done(Box::new(address.clone()));
     }

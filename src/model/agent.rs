@@ -6,7 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role};
+use super::{
+    Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role, code,
+};
 
 /// A request to one particular node to report its status or run an operation. The node's agent component
 /// handles it.
@@ -384,9 +386,9 @@ impl AgentError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::NotAMember { .. } => "unknown_node",
-            Self::Unreachable { .. } => "node_unreachable",
-            Self::NoAnswer { .. } => "node_silent",
-            Self::Busy { .. } => "node_busy",
+            Self::Unreachable { .. } => code::NODE_UNREACHABLE,
+            Self::NoAnswer { .. } => code::NODE_SILENT,
+            Self::Busy { .. } => code::NODE_BUSY,
             Self::NotUnderstood { .. } | Self::AnswerNotUnderstood { .. } => "node_version",
             Self::BadLogFilter { .. } => "bad_log_filter",
             Self::NotLeading { .. } => "not_leading",
@@ -394,7 +396,7 @@ impl AgentError {
             Self::NotHandedOver { .. } => "not_handed_over",
             Self::NotDone { .. } => "not_done",
             Self::Failed { .. } => "node_failed",
-            Self::UnsupportedByBackend { .. } => "unsupported_by_backend",
+            Self::UnsupportedByBackend { .. } => code::UNSUPPORTED_BY_BACKEND,
         }
     }
 

@@ -3,6 +3,8 @@
 use serde::Deserialize;
 use serde::Serialize;
 
+use crate::code;
+
 /// Why a request failed authentication or authorization, or why a change to users, roles or clients was
 /// refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -143,16 +145,16 @@ impl std::fmt::Display for AuthNoun {
 impl AuthError {
     pub(super) fn code(&self) -> &'static str {
         match self {
-            Self::NotEnabled => "auth_not_enabled",
-            Self::NoUser | Self::BadToken | Self::BadPassword => "unauthenticated",
-            Self::Denied | Self::ClientDenied { .. } => "permission_denied",
-            Self::NotAdmitted | Self::TicketUsed { .. } | Self::TicketExpired { .. } => "not_admitted",
+            Self::NotEnabled => code::AUTH_NOT_ENABLED,
+            Self::NoUser | Self::BadToken | Self::BadPassword => code::UNAUTHENTICATED,
+            Self::Denied | Self::ClientDenied { .. } => code::PERMISSION_DENIED,
+            Self::NotAdmitted | Self::TicketUsed { .. } | Self::TicketExpired { .. } => code::NOT_ADMITTED,
             Self::TooManyClients => "too_many_clients",
             Self::ClientConfigured { .. } => "client_configured",
             Self::Outdated => "auth_changed",
-            Self::NoName { .. } | Self::NoPermission => "bad_request",
+            Self::NoName { .. } | Self::NoPermission => code::BAD_REQUEST,
             Self::Exists { .. } | Self::KeyTaken { .. } => "already_exists",
-            Self::NotFound { .. } => "not_found",
+            Self::NotFound { .. } => code::NOT_FOUND,
             Self::RoleNotGranted { .. } | Self::PermissionNotGranted { .. } => "not_granted",
             Self::NoRootUser | Self::NoRootRole | Self::RootNeeded => "root_needed",
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterVersion, JoinRefusal, KvError, NodeId, TicketId};
+use super::{ClusterVersion, JoinRefusal, KvError, NodeId, TicketId, code};
 use crate::error::{are, list};
 
 /// Why an operation on the cluster failed.
@@ -125,7 +125,7 @@ impl ClusterError {
             Self::Kv(error) => error.code(),
             Self::MakesNoCluster { .. } => "makes_no_cluster",
             Self::JoinRefused(_) => "join_refused",
-            Self::QuorumAtStake { .. } => "quorum_at_stake",
+            Self::QuorumAtStake { .. } => code::QUORUM_AT_STAKE,
             Self::NotHandedOver { .. } => "not_handed_over",
             Self::CatchingUp { .. } => "catching_up",
             Self::UnknownTicket { .. } => "unknown_ticket",

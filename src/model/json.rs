@@ -66,9 +66,9 @@ pub use write::{
 };
 pub use write_reply::{OpResultForm, WriteReplyBody, WriteReplyForm};
 
-use crate::KvError;
 use crate::range::validate_key;
 use crate::requests::validate_value;
+use crate::{KvError, code};
 
 /// How keys and values are written in JSON strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,7 +132,7 @@ impl FormError {
         match self {
             Self::Limit { error, .. } => error.code(),
             Self::NotUtf8 { .. } => "not_utf8",
-            _ => "bad_request",
+            _ => code::BAD_REQUEST,
         }
     }
 

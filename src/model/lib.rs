@@ -17,6 +17,8 @@ mod client;
 pub mod clock;
 mod cluster;
 mod cluster_error;
+#[doc(hidden)]
+pub mod code;
 mod declaration;
 mod diagnosis;
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! The errors of the routes that add and remove peers.
 
-use aspen_model::NodeId;
+use aspen_model::{NodeId, code};
 
 /// Why a peer could not be added or removed. A peer is another node that may connect to this one, and need
 /// not be a cluster member.
@@ -42,7 +42,7 @@ impl PeerError {
             Self::BadTicket { .. } => "bad_ticket",
             Self::NotSaved { .. } => "peers_not_saved",
             Self::NotRemovable { .. } => "peer_not_removable",
-            Self::UnsupportedByBackend { .. } => "unsupported_by_backend",
+            Self::UnsupportedByBackend { .. } => code::UNSUPPORTED_BY_BACKEND,
         }
     }
 

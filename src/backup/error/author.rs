@@ -1,5 +1,6 @@
 //! Why changes cannot be selected by their author.
 
+use aspen_model::code;
 use aspen_model::json::ErrorBody;
 
 use super::storage::Cause;
@@ -34,11 +35,11 @@ impl AuthorError {
                 body
             }
             Self::Hidden { .. } => ErrorBody::new(
-                "permission_denied",
+                code::PERMISSION_DENIED,
                 self.to_string(),
                 "use the credentials of an administrator, who may read the audit log",
             ),
-            Self::NotRecorded => ErrorBody::new("cluster_version", self.to_string(), UPGRADE_ACTION),
+            Self::NotRecorded => ErrorBody::new(code::CLUSTER_VERSION, self.to_string(), UPGRADE_ACTION),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::json::AuthorSpan;
-use aspen_model::{Author, AuthorKind, Revision};
+use aspen_model::{Author, AuthorKind, Revision, code};
 
 /// Authors are read for at most this many revisions after the chain's end. That is more than the feed can
 /// buffer, so the limit never shortens a file. They take at most 20 MB.
@@ -17,7 +17,7 @@ const AHEAD_MAX_COUNT: u64 = 100_000;
 
 /// The codes with which a node declines to name authors: the cluster version is too low, the node's release
 /// is too old, or the caller lacks the permission.
-const DECLINING_CODES: [&str; 3] = ["cluster_version", "unknown_path", "permission_denied"];
+const DECLINING_CODES: [&str; 3] = [code::CLUSTER_VERSION, code::UNKNOWN_PATH, code::PERMISSION_DENIED];
 
 /// The authors of consecutive revisions.
 #[derive(Default)]

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::json::RevisionTimesForm;
-use aspen_model::{BackupCatalog, ClusterVersion, RangeRequest, Revision};
+use aspen_model::{BackupCatalog, ClusterVersion, RangeRequest, Revision, code};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -109,7 +109,7 @@ impl Poller {
 /// requested endpoint.
 fn if_served<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
-        Err(error) if error.code() == "unknown_path" => Ok(None),
+        Err(error) if error.code() == code::UNKNOWN_PATH => Ok(None),
         result => result.map(Some),
     }
 }

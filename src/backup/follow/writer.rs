@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
+use aspen_model::code;
 use aspen_store::copies::backup::Position;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -183,8 +184,8 @@ impl Writer {
             self.current_at_ms = self.current_at_ms.max(polled_ms);
         }
         match self.feed.failure.take() {
-            Some(error) if error.code() == "compacted" => Err(Halt::Ended(End::Compacted)),
-            Some(error) if error.code() == "future_revision" => Err(Halt::Ended(End::RolledBack)),
+            Some(error) if error.code() == code::COMPACTED => Err(Halt::Ended(End::Compacted)),
+            Some(error) if error.code() == code::FUTURE_REVISION => Err(Halt::Ended(End::RolledBack)),
             Some(error) => Err(error.into()),
             None => Ok(()),
         }

@@ -4,6 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::code;
 
 /// Maximum number of leases whose lookup result (ended or not) is cached. A full cache takes about 2 MiB.
 const ANSWERS_MAX_COUNT: usize = 100_000;
@@ -51,8 +52,8 @@ impl Leases {
             Ok(leases) => Ok(Self::Listed(leases.into_iter().collect())),
             // Listing all leases needs permission to read the keys of all leases. Without that permission,
             // query each lease separately.
-            Err(error) if error.code() == "permission_denied" => Ok(Self::queried()),
-            Err(error) if error.code() == "unsupported_by_backend" => Ok(Self::Listed(HashSet::new())),
+            Err(error) if error.code() == code::PERMISSION_DENIED => Ok(Self::queried()),
+            Err(error) if error.code() == code::UNSUPPORTED_BY_BACKEND => Ok(Self::Listed(HashSet::new())),
             Err(error) => Err(error),
         }
     }
@@ -63,7 +64,7 @@ impl Leases {
 async fn query(client: &KvClient, lease: u64) -> Result<bool, ClientError> {
     match client.lease(lease).await {
         Ok(_) => Ok(false),
-        Err(error) if error.code() == "lease_not_found" => Ok(true),
+        Err(error) if error.code() == code::LEASE_NOT_FOUND => Ok(true),
         Err(error) => Err(error),
     }
 }

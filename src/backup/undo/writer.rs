@@ -13,7 +13,7 @@ use aspen_model::limits::RequestLimits;
 use aspen_model::response_op::Response;
 use aspen_model::{
     Compare, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, ResponseOp,
-    TxnRequest,
+    TxnRequest, code,
 };
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -32,13 +32,13 @@ const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
 /// The codes of the errors that a smaller transaction may avoid. `cluster_version` is among them, because a
 /// cluster at version 1 has fixed size limits.
 const SIZE_CODES: [&str; 7] = [
-    "too_many_ops",
-    "request_too_large",
-    "body_too_large",
-    "key_too_large",
-    "value_too_large",
-    "reads_too_much",
-    "cluster_version",
+    code::TOO_MANY_OPS,
+    code::REQUEST_TOO_LARGE,
+    code::BODY_TOO_LARGE,
+    code::KEY_TOO_LARGE,
+    code::VALUE_TOO_LARGE,
+    code::READS_TOO_MUCH,
+    code::CLUSTER_VERSION,
 ];
 
 pub struct Writer<'a> {
@@ -126,7 +126,7 @@ impl<'a> Writer<'a> {
                 self.leave_out(batch, &changed, Action::Conflict)
             }
             Err(error) if error.is_outcome_unknown() => Err(error.into()),
-            Err(error) if error.code() == "lease_not_found" => {
+            Err(error) if error.code() == code::LEASE_NOT_FOUND => {
                 let ended = self.find_ended(&batch).await?;
                 self.leave_out(batch, &ended, Action::LeaseEnded)
             }
@@ -164,7 +164,7 @@ impl<'a> Writer<'a> {
             for lease in leases.into_iter().filter(|lease| *lease != 0) {
                 match self.client.grant_lease(ttl_s, Some(lease)).await {
                     Ok(_) => self.plan.tally.granted_leases += 1,
-                    Err(error) if error.code() == "lease_exists" => {}
+                    Err(error) if error.code() == code::LEASE_EXISTS => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -210,7 +210,7 @@ impl<'a> Writer<'a> {
     fn lower_limits(&mut self, refused: Size, error: &ClientError) {
         if !refused.fits(RequestLimits::default()) {
             self.limits = RequestLimits::default();
-        } else if error.code() == "too_many_ops" {
+        } else if error.code() == code::TOO_MANY_OPS {
             self.limits.txn_ops_max_count = refused.changes / 2;
         } else {
             self.limits.request_max_bytes = refused.bytes / 2;

@@ -2,6 +2,7 @@
 
 use aspen_client::unreached::Unreached;
 use aspen_client::{BuildError, ClientError};
+use aspen_model::code;
 use aspen_model::json::ErrorBody;
 
 use super::CliError;
@@ -33,11 +34,11 @@ impl CliError {
             Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {
                 let mut body = ErrorBody::clone(error);
                 match body.code.as_str() {
-                    "unauthorized" => {
+                    code::UNAUTHORIZED => {
                         body.action =
                             format!("{TOKEN_ACTION}. If authentication is enabled, --user NAME works too");
                     }
-                    "unauthenticated" => body.action = USER_ACTION.to_owned(),
+                    code::UNAUTHENTICATED => body.action = USER_ACTION.to_owned(),
                     _ => {}
                 }
                 return body;
@@ -119,9 +120,9 @@ impl CliError {
                 ("ambiguous_name", "pass the node ID; `aspen member list` shows each member's addresses")
             }
             Self::BackupToTerminal => ("bad_output", "pipe the output to a program, or pass a file"),
-            Self::Txn(_) => ("bad_json", "correct the JSON; `aspen txn --help` has an example"),
+            Self::Txn(_) => (code::BAD_JSON, "correct the JSON; `aspen txn --help` has an example"),
             Self::TxnAsText(_) => (
-                "bad_json",
+                code::BAD_JSON,
                 "write the transaction as JSON, not in the text format of etcdctl; `aspen txn --help` has an example",
             ),
             Self::OneToInit { .. } => {
@@ -139,7 +140,7 @@ impl CliError {
                 "the node has probably lost its data directory. Put the directory back, or run `aspen member remove ID` and `aspen ticket new` on another member, and start this node on an empty directory with `aspen-node --join TICKET`. To bootstrap a new cluster anyway, run `aspen init --force`",
             ),
             Self::WouldReplace { .. } => (
-                "not_empty",
+                code::NOT_EMPTY,
                 "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead. To take back one change, use `aspen undo`",
             ),
             Self::FileChanged { .. } => ("bad_backup", "try again when no process is writing to the file"),
@@ -178,7 +179,7 @@ impl CliError {
                 "if the source has changed since that revision, import it again into a new cluster; one that was only emptied may not keep the revisions",
             ),
             Self::NotEmpty => (
-                "not_empty",
+                code::NOT_EMPTY,
                 "pass an empty cluster with --addr, or delete all keys of this one with `aspen del --all`",
             ),
             Self::SameCluster { .. } => {
@@ -193,7 +194,7 @@ impl CliError {
                 "check the prefix, or choose a time, revision or backup from before the deletion",
             ),
             Self::TooLargeToRestore { .. } => {
-                ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
+                (code::REQUEST_TOO_LARGE, "raise kv.max_request_bytes on all members, and repeat the command")
             }
             Self::UndoOfEmptyPrefix => ("empty_prefix", "name a prefix, or omit it to undo all keys"),
             Self::Undo(error) => return error.body(),
@@ -219,9 +220,11 @@ impl CliError {
                     .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));
                 return ErrorBody { message: self.to_string(), action, ..cause };
             }
-            Self::WritesInterrupted => ("outcome_unknown", "add --dry-run to see which keys still differ"),
+            Self::WritesInterrupted => {
+                (code::OUTCOME_UNKNOWN, "add --dry-run to see which keys still differ")
+            }
             Self::RequestInterrupted => {
-                ("outcome_unknown", "check whether the change took effect before you repeat the command")
+                (code::OUTCOME_UNKNOWN, "check whether the change took effect before you repeat the command")
             }
             Self::AfterApplied(source) => {
                 let mut cause = source.body();
@@ -243,10 +246,12 @@ impl CliError {
                 "add --users add to bring back its users and authentication, including revoked credentials, or --users skip to leave the keys open",
             ),
             Self::CatalogUnsupported { .. } => (
-                "cluster_version",
+                code::CLUSTER_VERSION,
                 "upgrade all members, and run `aspen upgrade finalize`. To restore only the keys, add --users skip --bump-revision",
             ),
-            Self::ImportTooLarge { .. } => ("disk_full", "give that member more disk space, and try again"),
+            Self::ImportTooLarge { .. } => {
+                (code::DISK_FULL, "give that member more disk space, and try again")
+            }
             Self::Password(_) => {
                 ("bad_input", "pass a file that contains only the password, and that only you can read")
             }

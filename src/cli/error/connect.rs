@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use aspen_model::PublicKey;
+use aspen_model::{PublicKey, code};
 use aspen_transport::network::identity::IdentityError;
 use aspen_transport::peer::tunnel::{ParseClientTicketError, TunnelError};
 
@@ -61,7 +61,7 @@ impl ConnectError {
             }
             Self::Listen { .. } => ("bad_listen", "choose another port with --listen 127.0.0.1:PORT"),
             Self::Tunnel { source: TunnelError::Refused(_), .. } => (
-                "not_admitted",
+                code::NOT_ADMITTED,
                 "get a new ticket from `aspen client add NAME` on a member; each machine needs its own",
             ),
             Self::Tunnel { source: TunnelError::Recovered(_), .. } => (

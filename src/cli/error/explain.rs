@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use aspen_client::ClientError;
 use aspen_client::unreached::Unreached;
+use aspen_model::code;
 use aspen_transport::ticket::is_ticket;
 
 use super::CliError;
@@ -15,7 +16,7 @@ impl CliError {
     /// token. If so, returns an error that names this mistake.
     pub(crate) fn explain_ticket(self, token_file: Option<PathBuf>) -> Self {
         let is_refused = match &self {
-            Self::Client(error) => matches!(error.code(), "unauthorized" | "unauthenticated"),
+            Self::Client(error) => matches!(error.code(), code::UNAUTHORIZED | code::UNAUTHENTICATED),
             _ => false,
         };
         // Only a regular file is checked, because a pipe cannot be read a second time.
@@ -36,10 +37,10 @@ impl CliError {
             Self::Client(ClientError::Unreachable { reason, .. }) => {
                 lacks_address || Unreached::of(reason) == Unreached::Certificate
             }
-            Self::Client(error) if matches!(error.code(), "unauthorized" | "unauthenticated") => {
+            Self::Client(error) if matches!(error.code(), code::UNAUTHORIZED | code::UNAUTHENTICATED) => {
                 globals.token_file.is_none() && globals.login.is_none()
             }
-            Self::Client(error) => error.code() == "tls_required",
+            Self::Client(error) => error.code() == code::TLS_REQUIRED,
             Self::NotReady { .. } | Self::NoNodeToInit(_) => lacks_address,
             _ => false,
         };

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use aspen_model::code;
 use aspen_model::json::ErrorBody;
 
 use super::{CliError, Exit};
@@ -63,7 +64,7 @@ impl RotateError {
                     "finish the upgrade to cluster version 6, or replace the client with these commands{place}: `{}`",
                     commands.join("`, `")
                 );
-                let mut body = ErrorBody::new("cluster_version", self.to_string(), &action);
+                let mut body = ErrorBody::new(code::CLUSTER_VERSION, self.to_string(), &action);
                 body.details = source.body().details;
                 body.details.insert("commands".to_owned(), commands.clone().into());
                 return body;

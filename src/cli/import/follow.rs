@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_client::KvClient;
-use aspen_model::{Event, KeyValue, RestoreId, RestoreStep};
+use aspen_model::{Event, KeyValue, RestoreId, RestoreStep, code};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -205,7 +205,7 @@ impl<'c> Follower<'c> {
                 self.leases.grant(self.client, *lease, ttl_s).await?;
             }
             match self.send(&events).await {
-                Err(CliError::Client(error)) if error.code() == "lease_not_found" => {
+                Err(CliError::Client(error)) if error.code() == code::LEASE_NOT_FOUND => {
                     self.leases.renew_each(self.client, leases.iter().copied()).await?;
                 }
                 sent => return sent,

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::code;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -71,7 +72,7 @@ impl Leases {
     pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
         let existed = match client.grant_lease(ttl_s.max(TTL_MIN_S), Some(lease)).await {
             Ok(_) => false,
-            Err(error) if error.code() == "lease_exists" => true,
+            Err(error) if error.code() == code::LEASE_EXISTS => true,
             Err(error) => return Err(error),
         };
         self.adopt(lease, ttl_s);
@@ -89,7 +90,7 @@ impl Leases {
             Ok::<_, ClientError>(())
         };
         let revoke_if_there = async |lease| match revoke(lease).await {
-            Err(error) if error.code() == "lease_not_found" => Ok(()),
+            Err(error) if error.code() == code::LEASE_NOT_FOUND => Ok(()),
             revoked => revoked,
         };
         let leases = stream::iter(leases.iter().copied()).map(Ok);
@@ -148,7 +149,7 @@ impl Leases {
 
     async fn renew(&self, client: &KvClient, lease: u64) -> Result<(), ClientError> {
         match client.renew_lease(lease).await {
-            Err(error) if error.code() == "lease_not_found" => {
+            Err(error) if error.code() == code::LEASE_NOT_FOUND => {
                 let State { leases, lost } = &mut *self.state.borrow_mut();
                 if leases.remove(&lease).is_some() {
                     lost.insert(lease);

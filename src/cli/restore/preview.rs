@@ -9,7 +9,7 @@ use aspen_backup::rows::{At, Rows};
 use aspen_backup::source::Source;
 use aspen_backup::undo::{self, Action, Basis, Rules};
 use aspen_client::KvClient;
-use aspen_model::KeyRange;
+use aspen_model::{KeyRange, code};
 
 use super::plan::Plan;
 use super::report;
@@ -33,7 +33,7 @@ pub(super) async fn run(
     if let Err(error) = catalog::probe(client).await
         && (catalog::lacks_permission(&error)
             || error.is_unavailable()
-            || error.code() == "unsupported_by_backend")
+            || error.code() == code::UNSUPPORTED_BY_BACKEND)
     {
         return Err(error.into());
     }

@@ -12,7 +12,7 @@ use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
 use aspen_backup::undo::{Action, Basis, Deletions, Plan, Rules, Writer};
 use aspen_client::KvClient;
-use aspen_model::{Revision, key_count};
+use aspen_model::{Revision, code, key_count};
 use bytes::Bytes;
 
 use super::report;
@@ -180,7 +180,9 @@ fn window(start: Revision, through: Option<Revision>) -> Result<Window, CliError
 
 fn explain_compaction(error: impl Into<CliError>) -> CliError {
     match error.into() {
-        CliError::Client(error) if error.code() == "compacted" => Error::HistoryGone(Box::new(error)).into(),
+        CliError::Client(error) if error.code() == code::COMPACTED => {
+            Error::HistoryGone(Box::new(error)).into()
+        }
         error => error,
     }
 }

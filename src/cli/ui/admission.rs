@@ -12,6 +12,7 @@
 use std::net::SocketAddr;
 
 use aspen_access::peer_uid::{SocketOwner, is_own_user};
+use aspen_model::code;
 use aspen_model::json::ErrorBody;
 use hyper::HeaderMap;
 use tokio::net::TcpStream;
@@ -25,7 +26,7 @@ pub(super) async fn check_user(stream: &TcpStream) -> Result<(), ErrorBody> {
         Err(error) => format!("cannot find out which Unix user has connected: {error}"),
     };
     let action = "run `aspen ui --serve` on the browser's computer, as the browser's user, and without sudo";
-    Err(ErrorBody::new("not_operator", message, action))
+    Err(ErrorBody::new(code::NOT_OPERATOR, message, action))
 }
 
 /// Checks that a request comes from the console's own page, from the address bar, or from no browser.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use aspen_client::token::HttpToken;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::json::{ErrorBody, ErrorForm};
-use aspen_model::limits;
+use aspen_model::{code, limits};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Either, Full, Limited};
 use hyper::body::Incoming;
@@ -128,7 +128,7 @@ impl Proxy {
     async fn relay(&self, request: Request<Incoming>) -> Answer {
         let (head, body) = request.into_parts();
         let bad = |message: String| {
-            let error = ErrorBody::new("bad_request", message, "correct the request; nothing was sent");
+            let error = ErrorBody::new(code::BAD_REQUEST, message, "correct the request; nothing was sent");
             error_answer(StatusCode::BAD_REQUEST, error)
         };
         let Some(target) = head.uri.path_and_query().filter(|target| target.as_str().starts_with('/')) else {
@@ -141,7 +141,7 @@ impl Proxy {
         let token = match token_in(&head.headers) {
             Ok(token) => token,
             Err(message) => {
-                let error = ErrorBody::new("unauthorized", message, "sign in with a valid token");
+                let error = ErrorBody::new(code::UNAUTHORIZED, message, "sign in with a valid token");
                 return error_answer(StatusCode::UNAUTHORIZED, error);
             }
         };
@@ -191,7 +191,7 @@ fn status_of(error: &ClientError) -> StatusCode {
     match (error, error.code()) {
         _ if error.is_outcome_unknown() => StatusCode::SERVICE_UNAVAILABLE,
         (ClientError::NotUnderstood { status: 401, .. }, _)
-        | (_, "unauthorized" | "unauthenticated" | "not_admitted") => StatusCode::UNAUTHORIZED,
+        | (_, code::UNAUTHORIZED | code::UNAUTHENTICATED | code::NOT_ADMITTED) => StatusCode::UNAUTHORIZED,
         _ if error.is_unavailable() => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::FORBIDDEN,
     }

@@ -2,7 +2,7 @@
 
 use aspen_backup::undo::Revisions;
 use aspen_client::KvClient;
-use aspen_model::Revision;
+use aspen_model::{Revision, code};
 
 use crate::args::UndoArgs;
 use crate::error::CliError;
@@ -42,7 +42,7 @@ async fn in_history(
     let before = match past::revision(client, None, args.since).await {
         // A period may begin before the cluster did. If a part of it was compacted instead, the undo would
         // miss changes, so it fails: here with the earliest time, or else when it reads the keys.
-        Err(error) if error.body().code == "time_too_old" => {
+        Err(error) if error.body().code == code::TIME_TOO_OLD => {
             if client.status().await.is_ok_and(|status| status.compacted_revision > EMPTY) {
                 return Err(error);
             }
@@ -51,7 +51,7 @@ async fn in_history(
         before => before?,
     };
     match past::revision(client, None, args.until).await {
-        Err(error) if error.body().code == "future_time" => Ok((before, None)),
+        Err(error) if error.body().code == code::FUTURE_TIME => Ok((before, None)),
         last => Ok((before, last?)),
     }
 }

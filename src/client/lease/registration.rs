@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aspen_model::Revision;
+use aspen_model::{Revision, code};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -13,7 +13,7 @@ use super::{RETRY_PAUSE, created_at, leased_put};
 use crate::{ClientError, KvClient};
 
 /// Refusals that end without a change to the program, such as once an operator has freed disk space.
-const PASSING_CODES: [&str; 3] = ["disk_full", "too_many_leases", "session_expired"];
+const PASSING_CODES: [&str; 3] = [code::DISK_FULL, code::TOO_MANY_LEASES, code::SESSION_EXPIRED];
 
 /// Pause after such a refusal. It is longer than after an outage, because it may last for hours.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);

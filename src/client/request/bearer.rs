@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use aspen_model::code;
 use hyper::Method;
 use hyper::body::Incoming;
 
@@ -118,7 +119,7 @@ impl Http {
         let call = Call { attempt_timeout, probes_first: true, gateway: Some(Subject::default()), ..call };
         match self.send(&call, judge::<Issued>).await {
             Ok(issued) => Ok(Some(downcast::<Issued>(issued).token)),
-            Err(error) if error.code() == "auth_not_enabled" => Ok(None),
+            Err(error) if error.code() == code::AUTH_NOT_ENABLED => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -18,8 +18,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aspen_model::KvError;
 use aspen_model::json::ErrorBody;
+use aspen_model::{KvError, code};
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -28,7 +28,6 @@ use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::{Call, Deadline, Http, Needs, Pending, Pool, Repeat, RetryBudget};
-use crate::codes::REMOVED;
 use crate::retry::{
     Again, AnyReply, Judge, RetryDecision, RetryOutlook, downcast, judge_membership, judge_stream,
 };
@@ -92,7 +91,8 @@ impl Progress {
             // reporting an unavailable cluster. The new error may then come from a member that was removed or
             // has lost its data, and so no longer knows the cluster's state.
             Some(error)
-                if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
+                if (error.code() == code::REMOVED || !error.is_unavailable())
+                    && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
             None if is_cut_short && self.unanswered.iter().any(|(earlier, _)| earlier == address) => {}
             None => {
@@ -344,7 +344,7 @@ impl Http {
                 // problem.
                 RetryDecision::Fail { error, .. }
                     if self.login.is_none()
-                        && matches!(error.code(), "not_admitted" | "unauthorized")
+                        && matches!(error.code(), code::NOT_ADMITTED | code::UNAUTHORIZED)
                         && !std::mem::replace(&mut progress.was_token_refused, true) =>
                 {
                     Again::after(error)
@@ -358,7 +358,7 @@ impl Http {
             tracing::debug!(%address, path = %call.path, reason = again.reason, "the request was not served");
             match again.error.as_ref().map(ClientError::code) {
                 // The member is only busy, so keep the connections. New ones would add to its load.
-                Some("overloaded" | "contended") => self.targets.avoid(&address),
+                Some(code::OVERLOADED | code::CONTENDED) => self.targets.avoid(&address),
                 _ => self.avoid(&address),
             }
             if again.is_from_other_cluster() && again.unsure && call.repeat.reports_unknown_outcome() {
