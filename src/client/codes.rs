@@ -1,10 +1,11 @@
 //! Which error codes allow another attempt.
 
+use aspen_model::json::OTHER_CLUSTER;
 use aspen_model::{KvError, code};
 
 /// Error codes after which a retry may succeed, in addition to [`KvError::TRANSIENT_CODES`]. A request that
 /// failed with one of them has changed nothing.
-const TRANSIENT: [&str; 3] = [code::BACKUPS_FULL, code::BROKEN_BODY, code::OTHER_CLUSTER];
+const TRANSIENT: [&str; 3] = [code::BACKUPS_FULL, code::BROKEN_BODY, OTHER_CLUSTER];
 
 /// Error codes that mean that the request may or may not have taken effect.
 pub(crate) const UNCERTAIN: [&str; 5] =

@@ -6,7 +6,7 @@
 use std::any::Any;
 
 use aspen_model::code;
-use aspen_model::json::{ErrorBody, ErrorForm};
+use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
@@ -20,7 +20,7 @@ use crate::unreached::denial;
 
 /// Error codes that a node would keep returning, so the request is worth retrying only at another node.
 const LASTING: [&str; 5] =
-    [code::NOT_INITIALIZED, code::DISK_STALLED, code::MEMBER_REFUSED, code::REMOVED, code::OTHER_CLUSTER];
+    [code::NOT_INITIALIZED, code::DISK_STALLED, code::MEMBER_REFUSED, code::REMOVED, OTHER_CLUSTER];
 
 /// The outcome of one attempt.
 pub(super) enum Attempt {
