@@ -29,7 +29,15 @@ check +NAMES:
 test:
     @scripts/test.sh
 
-# Run all groups of tests.
+# Run the first tier: the checks of CI, and the other cheap ones.
+first-tier *NAMES:
+    @scripts/test.sh --first-tier "$@"
+
+# Before a release: run what is left of the second tier. With --minutes N, no step starts after that time.
+second-tier *ARGS:
+    @scripts/test.sh --second-tier "$@"
+
+# Run all groups of tests except long-suites.
 test-all:
     @scripts/test.sh --all
 

@@ -1,25 +1,31 @@
 #!/usr/bin/env bash
-# Fails for a suite in tests/e2e that nothing runs, because such a suite decays unnoticed. The group `suites` of
-# scripts/test.sh must list it, or the workflow must name its run.sh.
+# Fails for a suite in tests/e2e or a step that is in neither tier of scripts/test.sh, because a check that nothing runs
+# decays unnoticed. It also fails if a tier or the workflow names something that does not exist.
 #
 #   scripts/check/suites.sh
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 WORKFLOW=.github/workflows/ci.yml
+STEPS=scripts/lib/test-steps.sh
 
-in_group="$(scripts/test.sh --list | sed -n 's/^suites://p')"
-in_workflow="$(sed 's/#.*//' "$WORKFLOW" | grep -oE 'tests/e2e/[^/ ]+/run\.sh' | sort -u)"
+in_tiers="$(scripts/test.sh --list | sed -n 's/^\(first\|second\) tier://p' | xargs -n 1 | sort)"
+defined="$({
+  printf '%s\n' tests/e2e/*/run.sh | cut -d / -f 3
+  sed -n 's/^step_\([a-z0-9-]*\)().*/\1/p' "$STEPS"
+} | sort -u)"
 status=0
-for run in tests/e2e/*/run.sh; do
-  suite="$(basename "$(dirname "$run")")"
-  if [[ "$in_group " == *" $suite "* ]] || grep -qxF "$run" <<<"$in_workflow"; then continue; fi
-  echo "nothing runs $run. Add it to the group 'suites' of scripts/test.sh or to the job 'long-suites' of $WORKFLOW, or delete it"
+for name in $(comm -13 <(echo "$in_tiers") <(echo "$defined")); do
+  echo "the suite or step '$name' is in neither tier. Add it to a group in scripts/test.sh, or delete it"
   status=1
 done
-for run in $in_workflow; do
+for name in $(comm -23 <(echo "$in_tiers") <(echo "$defined")); do
+  echo "scripts/test.sh names '$name', but there is no tests/e2e/$name/run.sh, and no step_$name in $STEPS. Remove that name"
+  status=1
+done
+while IFS= read -r run; do
   [[ ! -x $run ]] || continue
   echo "$WORKFLOW runs $run, which does not exist. Remove that line"
   status=1
-done
+done < <(sed 's/#.*//' "$WORKFLOW" | grep -oE 'tests/e2e/[^/ ]+/run\.sh' | sort -u)
 exit "$status"

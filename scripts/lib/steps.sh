@@ -1,18 +1,20 @@
 # shellcheck shell=bash
-# Sourced by scripts/test.sh: runs steps, keeps their logs and times, and decides whether the run has passed.
+# Sourced by scripts/test.sh, after passed-steps.sh: runs steps, keeps their logs and times, and decides whether the run
+# has passed.
 #
 # A step fails if its command fails. A command reports what it had to leave out with a line `skipped: TEST: REASON` or
 # `skip  WHAT`. The summary counts those lines, and they fail a run as root, which can install what a test needs. A line
 # `note  WHAT` is only shown: it names something that another check covers, or that no run can check.
 
-# begin_run DIRECTORY: the logs and the times are kept there.
+# begin_run DIRECTORY: the logs, the times and the record of passed steps are kept there.
 begin_run() {
   LOGS="$1/test-logs" TIMES="$1/test-times.tsv" RUN="$(date --utc +%FT%TZ)"
   mkdir -p "$LOGS"
+  open_record "$1"
   [[ -s $TIMES ]] || printf 'run\tstep\ttest\tresult\tseconds\tcpu_seconds\n' >"$TIMES"
   # Outcomes are kept in files, because some steps run in other processes.
   STATE="$(mktemp -d)"
-  touch "$STATE"/{failed,failed-tests,skipped}
+  touch "$STATE"/{failed,failed-tests,skipped,group-times}
   # The process groups that run in the background.
   background=()
   # The step that runs in the foreground, and when it began.
@@ -81,6 +83,7 @@ step() {
   local name=$1 log="$LOGS/$1.log" began=$SECONDS code=0 cpu TIMEFORMAT='%0U + %0S'
   exit_if_interrupted
   mkdir "$STATE/$name.taken" 2>/dev/null || return 0
+  forget_pass "$name"
   printf 'run           %s: %s\n' "$name" "$2"
   running=("$name" "$began")
   { time "${@:3}" >"$log" 2>&1 </dev/null; } 2>"$STATE/$name.cpu" || code=$?
@@ -100,22 +103,28 @@ step() {
     printf 'FAIL  %4d s  %s (exit %d; the log is %s)\n' $((SECONDS - began)) "$name" "$code" "$log"
   fi
   LC_ALL=C sed -n "s/^note  */note          $name: /p" "$log"
-  local what
+  local what is_complete=yes
   while IFS= read -r what; do
     skip "$name" "$what"
+    is_complete=
   done < <(LC_ALL=C sed -n -e 's/^ *skipped: //p' -e 's/^skip  *//p' "$log" | sort -u)
+  if ((code == 0)) && [[ -n $is_complete ]]; then record_pass "$name"; fi
 }
 
 has_failed() { grep -qxF "$1" "$STATE/failed"; }
 
 # fail_step NAME WHY: records that a step could not start.
 fail_step() {
+  forget_pass "$1"
   echo "$1" >>"$STATE/failed"
   printf 'FAIL          %s: %s\n' "$1" "$2"
 }
 
 # skip STEP WHAT: records that a step, or a part of it, was left out.
-skip() { printf 'skip          %s: %s\n' "$1" "$2" | tee -a "$STATE/skipped"; }
+skip() {
+  forget_pass "$1"
+  printf 'skip          %s: %s\n' "$1" "$2" | tee -a "$STATE/skipped"
+}
 
 # test_results LOG: prints the name, the result and the seconds of each test in nextest's output, separated by tabs.
 # Failures are repeated after the summary.
@@ -130,6 +139,12 @@ keep_times() {
   test_results "$LOGS/$1.log" | LC_ALL=C sed "s/.*/$RUN\t$1\t&\t/" >>"$TIMES"
 }
 
+# keep_group_time GROUP EXTENT SECONDS: appends a row for the group, and a line to the summary.
+keep_group_time() {
+  printf '%s\tgroup %s\t%s\t\t%s\t\n' "$RUN" "$@" >>"$TIMES"
+  printf 'time  %4d s  group %s (%s)\n' "$3" "$1" "$2" >>"$STATE/group-times"
+}
+
 # after_summary LOG: prints nextest's summary and what follows it, which is the output of the tests that failed.
 after_summary() { sed -n '/^ *Summary \[.*\(failed\|timed out\)/,$p' "$1"; }
 
@@ -140,20 +155,23 @@ print_failure() {
   after_summary "$1" | grep -a . || tail -n 200 "$1"
 }
 
-# end_run USER_ID: prints the summary, and returns whether the run has passed.
+# end_run USER_ID [LEFT_COUNT]: prints the summary. It returns 1 if the run has failed, and otherwise 3 if steps are left.
 end_run() {
   local failed skipped
   await_background
   mapfile -t failed <"$STATE/failed"
   skipped=$(wc -l <"$STATE/skipped")
-  printf '\nThe times of steps and tests are in %s\n' "$TIMES"
-  cat "$STATE/skipped" "$STATE/failed-tests"
+  printf '\nThe times of groups, steps and tests are in %s\n' "$TIMES"
+  cat "$STATE/group-times" "$STATE/skipped" "$STATE/failed-tests"
   if ((${#failed[@]} > 0)); then
     printf 'FAIL  after %d s, %d skipped: %s\n' "$SECONDS" "$skipped" "${failed[*]}"
     return 1
   elif ((skipped > 0 && $1 == 0)); then
     printf 'FAIL  after %d s, %d skipped: a run as root must skip nothing\n' "$SECONDS" "$skipped"
     return 1
+  elif ((${2:-0} > 0)); then
+    printf 'LEFT  after %d s, %d skipped, %d left: run this again to continue\n' "$SECONDS" "$skipped" "$2"
+    return 3
   fi
   printf 'PASS  in %d s, %d skipped\n' "$SECONDS" "$skipped"
 }

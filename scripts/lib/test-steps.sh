@@ -10,6 +10,8 @@ NEXTEST_VERSION=0.9.132
 # nextest runs two tests for each core, up to this many. More would queue for the disk.
 TEST_THREADS_MAX_COUNT=16
 STRESS_ROUNDS_COUNT=20
+# The first tier includes all that .ci/run checks, so this is at least the number there.
+SEEDS_COUNT=300
 # The slowest random tests of nextest's profile `short`. The group `random` runs them, and the group `short` does not.
 RANDOM_TESTS='package(aspen-store) & test(/::(damage_of_a_store|flips_of_an_unchecked_state)_that_/)
   | package(aspen-backup) & test(/^follow::tests::(every_second_is_restored|unknown_times_and_users)_/)
@@ -145,7 +147,7 @@ step_comments() { step comments 'the width of comments in Rust files' scripts/ch
 step_imports() { step imports 'cycles between modules' scripts/check/imports.py; }
 step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
 step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
-step_suites-are-run() { step suites-are-run 'that a group or the workflow runs each suite' scripts/check/suites.sh; }
+step_suites-are-run() { step suites-are-run 'that each suite and each step is in one tier' scripts/check/suites.sh; }
 step_shared-build() { step shared-build 'that the tests and scripts/quick.sh share the build of cargo run' shares_build; }
 step_nextest() {
   step nextest "the test runner. Installing a missing one can take $((TOOL_BUILD_TIMEOUT_S / 60)) minutes: see $LOGS/nextest.log" \
@@ -189,49 +191,13 @@ step_long-tests() {
   step long-tests 'all Rust tests that the groups short and random leave out' long_tests
 }
 
-# The group `suites`.
-
-declare -A ABOUT_SUITE=(
-  [console]='every page of the web console in Chromium'
-  [dependency]='a crate that embeds nodes, with aspen from a git URL, and twenty of its tests at once'
-  [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
-  [documents]='commands of the guides'
-  [etcd-clients]='test suites of four etcd clients'
-  [hosts]='a scenario on hosts with systemd'
-  [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
-  [locks]='locks and watches of the command aspen, while members fail one at a time'
-  [memory]='misbehaving clients against a node in 96 MiB'
-  [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
-  [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
-  [openapi]='generated requests against the OpenAPI description'
-  [s3]='encrypted backups to SeaweedFS, and restores from it'
-  [sites]='voters behind NAT and with host names, whose sites die and move'
-  [soak]='clusters that age by years of events and addresses, and then lose members'
-  [tls-clients]='six kinds of TLS clients against auto_tls, through a change of the secret'
-)
-
-# run_suite NAME: runs a suite of tests/e2e, or skips it if it cannot run here. After any other failure of its --check
-# it runs, and so reports that failure.
-run_suite() {
-  local run="tests/e2e/$1/run.sh" reason code=0 scenarios scenario
-  needs_build "$1" || return 0
-  reason="$("$run" --check 2>&1 </dev/null)" || code=$?
-  if ((code == 77)); then
-    skip "$1" "${reason##*$'\n'}"
-  elif [[ $1 != hosts ]]; then
-    step "$1" "${ABOUT_SUITE[$1]}" "$run"
-  elif ! scenarios="$("$run" --list)" || [[ -z $scenarios ]]; then
-    fail_step "$1" "$run --list names no scenario"
-  else
-    # One after the other, because hosts may share their control groups on a machine without systemd.
-    for scenario in $scenarios; do step "$1-$scenario" "${ABOUT_SUITE[$1]}" "$run" "$scenario"; done
-  fi
-}
+# The steps of the groups `suites` and `long-suites` that are not in tests/e2e. test-suites.sh runs the others.
 
 step_smoke() {
   ! needs_build smoke || step smoke 'five nodes that lose their leader' env SMOKE_PROFILE=dev scripts/aspen-cluster-smoke.sh
 }
 step_nix() { ! needs_build nix || step nix 'flake, module and units' scripts/check/nix.sh; }
+step_release-build() { step release-build 'the programs with the profile release' cargo build --locked --release --bins; }
 
 # The group `hiqlite`.
 
@@ -282,7 +248,8 @@ step_simulation-test() {
     in_simulation test --lib --config profile.dev.package.aspen-sim.opt-level=0
 }
 step_simulate() {
-  step simulate 'clusters under 200 seeds' scripts/simulate.sh --seeds 200 --artifacts "$LOGS/simulations"
+  step simulate "clusters under $SEEDS_COUNT seeds" \
+    scripts/simulate.sh --seeds "$SEEDS_COUNT" --artifacts "$LOGS/simulations"
 }
 step_simulate-planted() { step simulate-planted 'that the simulation finds injected bugs' scripts/simulate.sh --planted; }
 
@@ -315,8 +282,9 @@ step_netdev-clippy() {
 }
 step_benchmarks-clippy() { step benchmarks-clippy 'lints of the comparison with etcd' lint_benchmarks; }
 step_api() { step api 'that Rust programs of each release still compile' scripts/check/api.sh; }
+step_package() { step package 'that cargo can package aspen-embedded with all that it needs' scripts/check/package.sh; }
 
-# Steps that run only by name.
+# The steps that are in no group.
 
 # With three tests for each core, they keep all cores busy and slow each other down.
 stress() {
