@@ -29,13 +29,20 @@ defaults:
     shell: bash
 
 jobs:
-  # Together, these are `scripts/test.sh --all`.
+  # Together with the jobs `long-suites` and `advisories`, these are both tiers. The second runs in parts, to save time.
   test:
-    name: tests, ${{ matrix.group }}
+    name: tests, ${{ matrix.tier }} ${{ matrix.group }}
     strategy:
       fail-fast: false
       matrix:
-        group: [lints, short, random, processes, suites, hiqlite, simulation, static]
+        include:
+          - { group: short }
+          - { tier: first-tier }
+          - { tier: second-tier, group: processes }
+          - { tier: second-tier, group: suites }
+          - { tier: second-tier, group: hiqlite }
+          - { tier: second-tier, group: simulation }
+          - { tier: second-tier, group: static }
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -56,24 +63,26 @@ jobs:
       # As root, no test may skip itself. Ubuntu keeps namespaces from other users, which some tests become.
       - if: matrix.group != 'short'
         env:
+          TIER: ${{ matrix.tier }}
           GROUP: ${{ matrix.group }}
         run: |
           sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
           logs=()
           [[ $GROUP != suites ]] || logs=("ASPEN_HOSTS_LOGS=$PWD/target/test-logs/hosts")
-          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" "${logs[@]}" scripts/test.sh "$GROUP"
+          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" "${logs[@]}" \
+            scripts/test.sh "--$TIER" ${GROUP:+"$GROUP"}
       - if: always()
         run: sudo chown -R "$USER" target/test-logs
       - if: always()
         uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
-          name: tests-${{ matrix.group }}
+          name: tests-${{ matrix.group || matrix.tier }}
           path: |
             target/test-logs
             target/test-times.tsv
           retention-days: 14
 
-  # The suites that take too long for the group `suites`. scripts/check/suites.sh fails for a suite that is in neither.
+  # The slowest parts of the second tier, and the long forms of suites whose short forms are in it.
   long-suites:
     name: ${{ matrix.command }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -81,26 +90,22 @@ jobs:
       fail-fast: false
       matrix:
         command:
+          - scripts/test.sh --second-tier long-suites
+          - scripts/test.sh --second-tier stress
           - tests/e2e/across-sites/run.sh bulk
           - tests/e2e/across-sites/run.sh catch-up
           - tests/e2e/across-sites/run.sh changing-paths
           - tests/e2e/across-sites/run.sh leaders
-          - tests/e2e/arm/run.sh
           - tests/e2e/fleet/run.sh
           - tests/e2e/healing/run.sh
           - tests/e2e/import/run.sh
-          # The full sizes of this suite and of `sizes` need more memory and disk space than a runner has.
-          - tests/e2e/kubernetes-at-size/run.sh --size small --store aspen
-          - tests/e2e/kubernetes-moving/run.sh
-          - tests/e2e/kubernetes-quorum/run.sh
-          - tests/e2e/kubernetes-undo/run.sh
           - tests/e2e/migration/run.sh
+          # The full size needs more memory and disk space than a runner has.
           - tests/e2e/sizes/run.sh --scale 0.25
           - tests/e2e/soak/run.sh two-of-five long-dead clock-jump years --years 30
           - tests/e2e/soak/run.sh returns cannot-dial --addresses 1000
-          - tests/e2e/upgrade/run.sh
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 330
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
@@ -112,9 +117,11 @@ jobs:
         with:
           init-shell: none
           post-cleanup: none
-      # Only Debian's apt finds the packages that this suite unpacks. Its check for namespaces needs the privileges.
-      - if: matrix.command == 'tests/e2e/fleet/run.sh'
+      # Only Debian's apt finds the packages that `fleet` unpacks. Its check for namespaces needs the privileges.
+      - if: contains(matrix.command, 'fleet') || contains(matrix.command, 'long-suites')
         run: docker run --rm --privileged --volume "$PWD:/aspen" debian:12 /aspen/tests/e2e/fleet/run.sh --prepare
+      # Ubuntu keeps namespaces from users who are not root, and `packages` runs the image as such a user.
+      - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME,CARGO_INCREMENTAL env "HOME=$HOME" "PATH=$PATH" ${{ matrix.command }}
 
   advisories:
@@ -127,7 +134,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: scripts/test.sh advisories
+      - run: scripts/test.sh --second-tier advisories
 
   storage:
     name: storage and power cuts
