@@ -46,8 +46,17 @@ fn arms(file: &'static File, marker: &str) -> Vec<Arm> {
     arms
 }
 
+/// The value of a name such as `code::NO_QUORUM`.
+fn named_code(path: &str) -> Option<&'static str> {
+    let name = path.strip_prefix("code::")?;
+    source::strings(source::constant(&format!("model/code:{name}")).1).next()
+}
+
 /// The code that an arm gives, unless it delegates to another error.
 fn code_of(arm: &Arm) -> Option<String> {
+    if let Some(code) = named_code(arm.value) {
+        return Some(code.to_owned());
+    }
     let is_constant = !arm.value.is_empty() && arm.value.chars().all(|c| c.is_ascii_uppercase() || c == '_');
     let literal = if is_constant { source::constant(arm.value).1 } else { arm.value };
     Some(literal.strip_prefix('"')?.strip_suffix('"')?.to_owned())
@@ -109,7 +118,8 @@ fn errors_page_is_current() {
         Some(status) => row.replace("{{status}}", &status.to_string()) + "\n",
         None => format!("{row}\n"),
     };
-    let uncertain = spans(source::strings(source::constant("client/:UNCERTAIN").1));
+    let names = source::constant("client/:UNCERTAIN").1.split(|c| !is_word(c) && c != ':');
+    let uncertain = spans(names.filter_map(named_code));
     let template: String = TEMPLATE.lines().map(with_status).collect();
     assert_page("errors.md", &template, &[("uncertain", uncertain)]);
 }
