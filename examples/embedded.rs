@@ -7,8 +7,8 @@
 
 #![allow(clippy::print_stdout, reason = "it says what it did")]
 
-use aspen::bootstrap::Builder;
-use aspen::model::KeyRange;
+use aspen_embedded::bootstrap::Builder;
+use aspen_embedded::model::KeyRange;
 
 #[tokio::main]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {

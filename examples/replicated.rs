@@ -28,11 +28,11 @@
 use std::error::Error;
 use std::process::ExitCode;
 
-use aspen::KvClient;
-use aspen::bootstrap::Builder;
-use aspen::client::ClientError;
-use aspen::model::compare::{CompareResult, TargetUnion};
-use aspen::model::{Compare, PutRequest, TxnRequest};
+use aspen_embedded::KvClient;
+use aspen_embedded::bootstrap::Builder;
+use aspen_embedded::client::ClientError;
+use aspen_embedded::model::compare::{CompareResult, TargetUnion};
+use aspen_embedded::model::{Compare, PutRequest, TxnRequest};
 use tokio::sync::mpsc;
 
 #[tokio::main]

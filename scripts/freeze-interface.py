@@ -147,6 +147,9 @@ def log_targets(checkout: Path, files: dict[Path, str]) -> Iterator[str]:
     """The top-level modules that log."""
     for file, text in files.items():
         if re.search(r"\b(trace|debug|info|warn|error)!\(", text) and file.parent.name != "bin":
+            if kept := re.search(r'const LOG_TARGET: &str = "([^"]+)"', text):
+                yield f"log-target {kept[1]}"
+                continue
             root = next(folder for folder in file.parents if (folder / "lib.rs").exists())
             crate = "aspen" if root == checkout / "src" else f"aspen_{root.name}"
             module = file.relative_to(root).with_suffix("").parts[0]

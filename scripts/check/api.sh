@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks that programs written against a release still compile with the crates aspen, aspen-client and
+# Checks that programs written against a release still compile with the crates aspen, aspen-embedded, aspen-client and
 # aspen-model. It compares rustdoc's JSON of the release with that of the working tree, and refuses new public types that
 # are exhaustive. CONTRIBUTING.md has the rules, under "Compatibility".
 #
@@ -13,8 +13,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # Release 0.1.0 has none of the crates. Its programs are in tests/fixtures/programs-9a7cb37.
-# These are the commits of 0.1.1 to 0.1.7.
-RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba 5da5aa8 26c09ae 6f9cbf0)
+# These are the commits of 0.1.1 to 0.1.8.
+RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba 5da5aa8 26c09ae 6f9cbf0 e13a636f)
 # Release 0.1.3 was the last that broke programs. The baseline never moves: no later break is accepted.
 BASELINE=d3cc058
 TOOLS=scripts/check/api

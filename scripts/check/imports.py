@@ -19,8 +19,8 @@ Name = tuple[str, ...]
 
 SOURCE = Path(__file__).resolve().parents[2] / "src"
 TEST_MODULES = {"tests", "testing", "fuzz", "fakes"}
-# Unlike the other modules of that name, `aspen::testing` is part of the product.
-PUBLIC_TESTING = SOURCE / "testing.rs"
+# Unlike the other modules of that name, `aspen_embedded::testing` is part of the product.
+PUBLIC_TESTING = SOURCE / "embedded/testing.rs"
 COMMENTS_AND_LITERALS = re.compile(r"""//[^\n]*|\bb?r(#*)".*?"\1|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)'""", re.DOTALL)
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}|#\[cfg\(test\)\]\s*(?:pub\S* )?use [^;]*;", re.M | re.S)
 USE = re.compile(r"\buse ([\w:{},*\s]+);")

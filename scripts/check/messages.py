@@ -20,8 +20,8 @@ SOURCE = ROOT / "src"
 SNAPSHOTS = ROOT / "tests/snapshots/messages"
 
 LEFT_OUT = {"tests", "testing", "fuzz", "fakes"}
-# Unlike the other modules of that name, `aspen::testing` is part of the product.
-PUBLIC_TESTING = SOURCE / "testing.rs"
+# Unlike the other modules of that name, `aspen_embedded::testing` is part of the product.
+PUBLIC_TESTING = SOURCE / "embedded/testing.rs"
 GENERATED = SOURCE / "model/messages"
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}", re.M | re.S)
 USES_CLAP = re.compile(r"derive\([^)]*\b(?:Parser|Args|Subcommand|ValueEnum)\b")

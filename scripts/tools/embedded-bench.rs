@@ -11,9 +11,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use aspen::KvClient;
-use aspen::bootstrap::Builder;
-use aspen::model::Peer;
+use aspen_embedded::KvClient;
+use aspen_embedded::bootstrap::Builder;
+use aspen_embedded::model::Peer;
 use aspen_transport::ticket::node::NodeTicket;
 use tokio::task::JoinSet;
 

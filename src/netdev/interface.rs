@@ -44,8 +44,9 @@ impl Interface {
     }
 }
 
-/// Makes [`get_interfaces`] return one interface with the addresses from `list`, or no interface for `None`. The choice is global to the process, because
-/// netwatch passes no arguments that could carry it. Only the first call of this function has an effect.
+/// Makes [`get_interfaces`] return one interface with the addresses from `list`, or no interface for `None`.
+/// The choice is global to the process, because netwatch passes no arguments that could carry it. Only the
+/// first call of this function has an effect.
 pub fn show_only(list: impl Fn() -> Option<Vec<IpAddr>> + Send + Sync + 'static) {
     SHOWN.get_or_init(|| Box::new(list));
 }

@@ -23,6 +23,7 @@ pub mod logging;
 mod medium;
 mod memory;
 pub mod metrics;
+#[cfg(feature = "offline-commands")]
 pub mod offline;
 pub mod os;
 mod peer_api;

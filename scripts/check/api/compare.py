@@ -28,6 +28,10 @@ from typing import Any
 UNSTABLE_TRAITS = {"core::Freeze", "core::UnsafeUnpin", "core::StructuralPartialEq"}
 DROP = "core::Drop"
 
+# The crate `aspen` re-exports modules of this library, which it had itself until 0.1.8. Their items are compared under
+# the paths of both crates.
+EMBEDDED = "aspen_embedded"
+
 # An item of the libraries within a signature, by the path of its definition. That path may be private, and may change.
 OWN_ITEM = re.compile("«(.*?)»")
 
@@ -67,8 +71,10 @@ class Api:
         if not files:
             sys.exit(f"{directory} has no JSON of rustdoc")
         self.libraries = set(files)
-        crates = [Crate(file, self) for file in files.values()]
-        while any([crate.add_unnamed(unnamed) for crate in crates]):
+        self.crates = {name: Crate(file, self) for name, file in files.items()}
+        for name, crate in self.crates.items():
+            crate.add(name, crate.item(crate.json["root"]))
+        while any([crate.add_unnamed(unnamed) for crate in self.crates.values()]):
             pass
 
     def unnamed(self) -> frozenset[str]:
@@ -93,12 +99,15 @@ class Crate:
     def __init__(self, file: Path, api: Api) -> None:
         self.json: Json = json.loads(file.read_text())
         self.api = api
-        root = self.item(self.json["root"])
-        self.add(root["name"], root)
 
     def item(self, number: int) -> Json:
         item: Json = self.json["index"][str(number)]
         return item
+
+    def child(self, name: str) -> Json:
+        """The item of this name at the crate's root."""
+        items = map(self.item, self.item(self.json["root"])["inner"]["module"]["items"])
+        return next(item for item in items if item["name"] == name)
 
     def name(self, number: int, written: str) -> str:
         """Names an item so that a move between private modules, here or in a dependency, changes nothing."""
@@ -174,6 +183,9 @@ class Crate:
             use = item["inner"].get("use")
             if use is None:
                 self.add(f"{path}::{item['name']}", item)
+            elif use["source"].startswith(f"{EMBEDDED}::"):
+                embedded = self.api.crates[EMBEDDED]
+                embedded.add(f"{path}::{use['name']}", embedded.child(use["source"].removeprefix(f"{EMBEDDED}::")))
             elif str(use["id"]) not in self.json["index"]:
                 name = "*" if use["is_glob"] else use["name"]
                 self.api.signatures[f"{path}::{name}"].add(f"use {self.name(use['id'], use['source'])}")

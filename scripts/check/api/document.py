@@ -24,13 +24,16 @@ TEST_FEATURE = "next-version"
 # It compiles a C library for minutes. So only rustdoc enables it, without the private module that uses that library.
 SLOW_FEATURE, SLOW_MODULE = "aws-lc", Path("src/client/tls/aws_lc.rs")
 
-# The root of the crate `aspen`, in releases before 0.1.8 and in later ones.
-ROOTS = [Path("src/legacy/lib.rs"), Path("src/lib.rs")]
-# The dependencies of that crate which are checked anyway, for PACKAGES. All others need a stand-in.
+# The root of the crate `aspen`, in releases before 0.1.8, in 0.1.8, and in later ones.
+ROOTS = [Path("src/legacy/lib.rs"), Path("src/lib.rs"), Path("src/aspen/lib.rs")]
+# The root of the crate `aspen-embedded`, which releases have from 0.1.9 on.
+EMBEDDED = Path("src/embedded/lib.rs")
+# The dependencies of those crates which are checked anyway, for PACKAGES. All others need a stand-in.
 DEPENDENCIES = ["aspen_client", "aspen_model", "bytes", "serde", "serde_json", "thiserror", "tokio", "tracing", "uuid"]
 STAND_INS = Path(__file__).resolve().with_name("stand_ins.rs")
 STAND_IN_NAMES = [
     "aspen_access",
+    "aspen_embedded",
     "aspen_node",
     "aspen_raft",
     "aspen_store",
@@ -57,7 +60,7 @@ def share_dependencies(build: Path) -> None:
         os.environ.pop(name, None)
     os.environ.update(CARGO_TARGET_DIR=str(build), CARGO_INCREMENTAL="0", CARGO_PROFILE_DEV_DEBUG="false")
     # The JSON format is unstable.
-    os.environ["RUSTC_BOOTSTRAP"] = "aspen,aspen_client,aspen_model"
+    os.environ["RUSTC_BOOTSTRAP"] = "aspen,aspen_client,aspen_embedded,aspen_model"
 
 
 def features_of(directory: str) -> dict[str, list[str]]:
@@ -86,17 +89,17 @@ def document_packages(build: Path, output: Path, packages: list[str], arguments:
         shutil.move(build / "doc" / f"{name.replace('-', '_')}.json", output)
 
 
-def document_root(root: Path, build: Path, output: Path, files: list[str]) -> None:
+def document_root(name: str, root: Path, build: Path, output: Path, files: list[str]) -> None:
     """Calls rustdoc without cargo, which would first check the whole server."""
     stand_ins = build / "libstand_ins.rmeta"
     run(["rustc", str(STAND_INS), "--crate-type=lib", "--emit=metadata", "-o", str(stand_ins)])
     derives = build / "libstand_in_derives.so"
     run(["rustc", str(STAND_IN_DERIVES), "--crate-type=proc-macro", "-o", str(derives)])
     crates = {Path(file).name.removeprefix("lib").rpartition("-")[0]: file for file in files}
-    externs = [f"--extern={name}={crates[name]}" for name in DEPENDENCIES if name in crates]
-    externs += [f"--extern={name}={stand_ins}" for name in STAND_IN_NAMES]
+    externs = [f"--extern={other}={crates[other]}" for other in DEPENDENCIES if other in crates]
+    externs += [f"--extern={other}={stand_ins}" for other in STAND_IN_NAMES]
     externs += [f"--extern=derive_more={derives}"]
-    crate = [str(root), "--crate-name=aspen", "--crate-type=lib", "--edition=2024"]
+    crate = [str(root), f"--crate-name={name}", "--crate-type=lib", "--edition=2024"]
     run(["rustdoc", *crate, *JSON_FLAGS, *externs, f"-Ldependency={build}/debug/deps", f"--out-dir={output}"])
 
 
@@ -109,8 +112,11 @@ def main() -> None:
     versions = check([])
     document_packages(build, output / "default", list(PACKAGES), [], [])
     if root := next(filter(Path.exists, ROOTS), None):
-        document_root(root, build, output / "default", list(versions))
+        document_root("aspen", root, build, output / "default", list(versions))
         features["aspen"] = features_of(".")
+    if EMBEDDED.exists():
+        document_root("aspen_embedded", EMBEDDED, build, output / "default", list(versions))
+        features["aspen-embedded"] = features_of(str(EMBEDDED.parent))
 
     if packages := [name for name in PACKAGES if features[name]]:
         arguments = [f"--features={it}/{name}" for it in packages for name in features[it] if name != SLOW_FEATURE]

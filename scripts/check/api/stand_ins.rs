@@ -1,6 +1,6 @@
-//! Stands in for the server's crates, futures, iroh and tempfile while rustdoc reads the crate `aspen`,
-//! because checking those takes minutes. rustdoc skips the bodies of functions, so it needs only the names
-//! that `aspen` imports, today and in each release.
+//! Stands in for the server's crates, futures, iroh and tempfile while rustdoc reads the crates `aspen` and
+//! `aspen-embedded`, because checking those takes minutes. rustdoc skips the bodies of functions, so it needs
+//! only the names that the two crates import, today and in each release.
 //!
 //! Each stand-in is `Send` and `Sync`, even if the real type is not. So the comparison misses that a public
 //! type has lost one of these traits through a field of such a type.
@@ -13,6 +13,8 @@ pub struct SecretKey;
 pub struct SettingsSource;
 pub struct Stage;
 pub struct TempDir;
+
+pub mod bootstrap {}
 
 pub mod config {
     pub use crate::secret_file;
@@ -61,6 +63,8 @@ pub mod runtime {
 }
 
 pub mod secret_file {}
+
+pub mod testing {}
 
 pub mod ticket {
     pub mod join {}

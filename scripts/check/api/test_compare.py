@@ -88,8 +88,16 @@ CASES: dict[str, tuple[str, list[str]]] = {
     "provided": ("pub trait T: Sized { ⟨|const C: u8 = 0; fn f() {}⟩ }", []),
     "respelled": ("pub fn f(⟨a|b⟩: impl Into<⟨String|std::string::String⟩>) {}", []),
     "moved": ("mod ⟨a|b⟩ { pub struct S; } pub use self::⟨a|b⟩::S; ⟨|pub use self::S as A;⟩ pub fn f(_: S) {}", []),
+    "moved_to_embedded": ("⟨pub mod same { pub struct S(u8); pub fn f(_: S) {} }|pub use aspen_embedded::same;⟩", []),
+    "changed_in_embedded": (
+        "⟨pub mod other { pub fn f(_: u8) {} pub fn g() {} }|pub use aspen_embedded::other;⟩",
+        ["changed @other::f", "removed @other::g"],
+    ),
     "named_later": ("⟨|pub⟩ mod m { pub struct Later; } pub fn f() -> m::Later { m::Later }", []),
 }
+
+# The library to which two cases move their modules. Only the new version has it.
+EMBEDDED = "pub mod same { pub struct S(u8); pub fn f(_: S) {} } pub mod other { pub fn f(_: u16) {} }"
 
 FEATURES = [{"default": ["kept"], "kept": [], "gone": []}, {"kept": [], "default": []}]
 FEATURE_BREAKS = {"removed feature library/gone", "removed feature library/kept from default"}
@@ -101,6 +109,16 @@ def choose(source: str, version: int) -> str:
     return first + "".join(choices.split("|")[version] + text for choices, text in (it.split("⟩") for it in rest))
 
 
+def document_embedded(directory: Path) -> list[str]:
+    """Documents the library EMBEDDED, and returns the flags with which another crate can use it."""
+    source, file = directory / "aspen_embedded.rs", directory / "libaspen_embedded.rmeta"
+    source.write_text(EMBEDDED)
+    subprocess.run(["rustc", str(source), "--crate-type=lib", "--emit=metadata", "-Awarnings", "-o", str(file)], check=True)
+    command = ["rustdoc", str(source), "-Zunstable-options", "--output-format=json", f"--out-dir={directory}/default"]
+    subprocess.run(command, env=os.environ | {"RUSTC_BOOTSTRAP": "1"}, check=True)
+    return [f"--extern=aspen_embedded={file}"]
+
+
 def document(directory: Path, version: int) -> Path:
     """Writes what document.py would write of the old (0) or the new (1) version."""
     directory.mkdir()
@@ -109,11 +127,13 @@ def document(directory: Path, version: int) -> Path:
         command = ["rustc", "-", f"--crate-name={name}", "--crate-type=lib", "--emit=metadata", "-o", str(file)]
         subprocess.run(command, input="pub struct S;", text=True, check=True)
     source = directory / "library.rs"
+    embedded = document_embedded(directory) if version == 1 else []
     source.write_text("".join(f"pub mod {name} {{ {choose(code, version)} }}\n" for name, (code, _) in CASES.items()))
     command = ["rustdoc", str(source), "--edition=2024", "--crate-type=lib", "--cap-lints=allow"]
     command += [
         "-Zunstable-options",
         "--output-format=json",
+        *embedded,
         *(f"--extern={name}={file}" for name, file in files.items()),
     ]
     for view, flags in {"default": [], "features": ['--cfg=feature="kept"']}.items():

@@ -1,4 +1,5 @@
-//! Twenty tests as a user writes them on `aspen::testing`. `run.sh` runs all of them at once in one process.
+//! Twenty tests as a user writes them on `aspen_embedded::testing`. `run.sh` runs all of them at once in one
+//! process.
 //!
 //! All tests use the same keys and member IDs, but each has values of its own. A request that reached another
 //! test's cluster would therefore show in the data.
@@ -7,9 +8,9 @@ use std::error::Error;
 use std::ops::Range;
 use std::time::Duration;
 
-use aspen::KvClient;
-use aspen::model::{KeyRange, RangeRequest};
-use aspen::testing::Cluster;
+use aspen_embedded::KvClient;
+use aspen_embedded::model::{KeyRange, RangeRequest};
+use aspen_embedded::testing::Cluster;
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds a crate outside the checkout that takes `aspen` from a git URL, and so gets none of Aspen's patches and profiles.
-# Its program is examples/embedded.rs. Its twenty tests on `aspen::testing` then run at once in one unoptimized process,
-# on two cores and with 1,024 file descriptors. Neither may leave a temporary file behind.
+# Builds a crate outside the checkout that takes `aspen-embedded` from a git URL, and so gets none of Aspen's patches and
+# profiles. Its program is examples/embedded.rs. Its twenty tests on `aspen_embedded::testing` then run at once in one
+# unoptimized process, on two cores and with 1,024 file descriptors. Neither may leave a temporary file behind.
 #
 #   tests/e2e/dependency/run.sh
 #
@@ -50,7 +50,7 @@ workspace = {}
 profile.dev.debug = false
 
 [dependencies]
-aspen = { git = "file://$snapshot" }
+aspen-embedded = { git = "file://$snapshot" }
 tokio = { version = "1", features = ["full"] }
 TOML
 }
@@ -95,6 +95,10 @@ in_crate fetch --target host-tuple || fail 'the dependencies cannot be fetched'
 # `cargo tree` names the source of each crate that is not from the registry.
 of_netwatch="$(in_crate tree --offline --package netwatch --edges normal --depth 1 --prefix none)"
 grep -qxE 'netdev v[0-9.]+' <<<"$of_netwatch" || fail "netwatch does not use the registry's netdev: $of_netwatch"
+crates="$(in_crate tree --offline --edges normal,build --prefix none | sed 's/ (\*)$//' | sort -u)"
+! grep -E '^(aspen-(backup|bench|cli|hiqlite)|comfy-table|indicatif) ' <<<"$crates" ||
+  fail 'the crate compiles these parts of the command line'
+echo "the crate has $(($(wc -l <<<"$crates") - 1)) dependencies"
 
 echo 'phase: the crate is built'
 in_crate build --offline --bins --test clusters --message-format json-render-diagnostics >"$scratch/built" ||

@@ -258,6 +258,14 @@ fn modules() -> BTreeSet<String> {
         }
         modules.insert(name);
     }
+    // Code that has moved names its earlier target, which also keeps the parents of that target alive.
+    for file in files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "rs")) {
+        let text = fs::read_to_string(file).unwrap();
+        let Some((_, rest)) = text.split_once("const LOG_TARGET: &str = \"") else { continue };
+        let target = &rest[..rest.find('"').unwrap()];
+        modules.extend(target.match_indices("::").map(|(end, _)| target[..end].to_owned()));
+        modules.insert(target.to_owned());
+    }
     modules
 }
 

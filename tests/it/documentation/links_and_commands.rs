@@ -248,7 +248,8 @@ fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
     // The examples in doc comments are compiled as doctests.
     let of_locks = read("src/client/lease/lock.rs").replace("/// ", "");
     let examples = read("examples/hello.rs") + &read("examples/watch.rs") + service + &of_locks;
-    let of_node = ["examples/embedded.rs", "src/bootstrap.rs", "src/testing.rs"].map(read).concat();
+    let of_node =
+        ["examples/embedded.rs", "src/embedded/bootstrap.rs", "src/embedded/testing.rs"].map(read).concat();
     let examples = examples + &of_node.replace("//! ", "").replace("//!", "");
     for document in ["docs/client.md", "src/client/README.md", "docs/embedding.md", "README.md"] {
         let text = read(document);

@@ -170,6 +170,25 @@ async fn the_host_gets_the_log_lines_of_its_node_and_none_of_its_metrics() {
     assert_eq!(*METRICS.lock().unwrap(), ["host_requests_total"]);
 }
 
+#[tokio::test]
+async fn the_host_gets_log_lines_under_the_targets_of_release_0_1_8() {
+    static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let Some(dir) = own_process(|_, _| {}) else { return };
+    tracing::subscriber::set_global_default(Seen(&LINES)).unwrap();
+    let taken = std::net::TcpListener::bind(ANY_PORT).unwrap();
+
+    // These two settings cause a warning, and the port that is in use ends the node.
+    let builder = Builder::on_disk(dir.join("data"))
+        .set("kv.history_revisions", 100_000)
+        .set("kv.history_min_age_s", 77)
+        .set("http_addr", taken.local_addr().unwrap());
+    builder.start().await.unwrap_err();
+
+    let lines = LINES.lock().unwrap().join("\n");
+    assert!(lines.contains("aspen::bootstrap::builder: kv.history_min_age_s has no effect"), "{lines}");
+    assert!(lines.contains("aspen::bootstrap::life: the node has ended"), "{lines}");
+}
+
 #[test]
 fn a_node_outlives_the_runtime_that_started_it_and_serves_without_one() {
     let mut written = Data::new();

@@ -1,9 +1,9 @@
 //! Controls what netwatch, iroh's network monitor, learns of this machine's interfaces and routes (ADR 0060).
 //!
 //! By default, iroh offers its peers every address that netwatch finds, and netwatch scans the routes after
-//! each change. Neither behavior can be turned off by a setting. So both binaries pass the addresses that this
-//! module selects to `src/netdev`, which replaces netwatch's library. A program that embeds a node has the
-//! original library.
+//! each change. Neither behavior can be turned off by a setting. So both binaries pass the addresses that
+//! this module selects to `src/netdev`, which replaces netwatch's library. A program that embeds a node has
+//! the original library.
 
 use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -35,7 +35,8 @@ const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 static IS_HIDDEN: OnceLock<bool> = OnceLock::new();
 
 /// Returns a function that lists the addresses which netwatch, iroh's network monitor, may see in
-/// `aspen-node`. Normally it sees no interface at all (`None`), so that iroh knows only the addresses that Aspen gives it.
+/// `aspen-node`. Normally it sees no interface at all (`None`), so that iroh knows only the addresses that
+/// Aspen gives it.
 ///
 /// The exception is a node that learns its public address from its relay. iroh asks the relay for that
 /// address only if it has found an interface. So such a node lets iroh see the addresses that `best` selects.

@@ -4,7 +4,7 @@
 //! directory moves between both kinds. Run this on the three hosts, each with the same secret in its file:
 //!
 //! ```no_run
-//! use aspen::bootstrap::Builder;
+//! use aspen_embedded::bootstrap::Builder;
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -33,8 +33,8 @@
 //! # Limits
 //!
 //! - It runs only on Linux.
-//! - A crash or a pause of the program is one of a member. With `panic = "abort"`, a failed node ends the
-//!   program.
+//! - The cluster loses a member whenever the program crashes or pauses. With `panic = "abort"`, a failed node
+//!   ends the program.
 //! - The handle works on any executor, but its client needs a Tokio runtime whose time is not paused.
 //! - The node reads its settings once. To change them, stop it and start it again.
 //! - Two providers of rustls are linked. A program that relies on the default provider must install one.

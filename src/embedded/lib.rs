@@ -2,7 +2,7 @@
 //! three copies of the program form a store, with nothing else to deploy.
 //!
 //! ```
-//! use aspen::bootstrap::Builder;
+//! use aspen_embedded::bootstrap::Builder;
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -22,18 +22,14 @@
 //! | read, write, watch and lock | [`KvClient`], with the types of [`client`] and [`model`] |
 //!
 //! A program that only talks to a cluster should depend on the crate `aspen-client`, which builds in a
-//! fraction of the time. [`bootstrap`] lists the limits of an embedded node: it runs only on Linux, and a
-//! crash or a pause of your program is one of a member.
-//!
-//! The modules [`kv`], [`transport`], [`config`] and [`limits`] are the client API of release 0.1.0, for
-//! programs that were written against it.
+//! fraction of the time. [`bootstrap`] lists the limits of an embedded node: it runs only on Linux, and
+//! the cluster loses a member whenever your program crashes or pauses.
+
+#![deny(missing_docs)]
 
 pub mod bootstrap;
-mod legacy;
 pub mod testing;
 
 pub use aspen_client as client;
 pub use aspen_client::KvClient;
 pub use aspen_model as model;
-
-pub use self::legacy::{config, kv, limits, transport};

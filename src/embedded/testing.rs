@@ -2,7 +2,7 @@
 //! data in a temporary directory. Any number of tests may run at once, each with a cluster of its own.
 //!
 //! ```
-//! use aspen::testing::Cluster;
+//! use aspen_embedded::testing::Cluster;
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {

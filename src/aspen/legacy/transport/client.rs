@@ -5,7 +5,7 @@
 //! the command.
 
 use aspen_model::json::{Encoding, ErrorForm, FormError, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
-use aspen_model::{ClusterId, NodeId, Request, Session, signed};
+use aspen_model::{ClusterId, NodeId, Request, Session, code, signed};
 use aspen_raft::forward::ForwardError;
 use aspen_transport::peer::tunnel::{DirectConnection, DirectEndpoint, PostError, TunnelError};
 use aspen_transport::ticket::node::NodeTicket;
@@ -20,7 +20,8 @@ use crate::limits;
 const ENCODING: Encoding = Encoding::Base64;
 
 /// Error codes of the HTTP API that leave open whether a write took effect.
-const UNCERTAIN_CODES: [&str; 5] = ["outcome_unknown", "timeout", "stopping", "storage", "internal"];
+const UNCERTAIN_CODES: [&str; 5] =
+    [code::OUTCOME_UNKNOWN, code::TIMEOUT, code::STOPPING, code::STORAGE, code::INTERNAL];
 
 /// Why a client's endpoint did not start.
 #[derive(Debug, thiserror::Error)]
