@@ -44,7 +44,7 @@ ALL_GROUPS=("${GROUPS_OF_ALL[@]}" long-suites)
 declare -A STEPS_OF=(
   [lints]='format comments lint-scripts imports messages runner suites-are-run shared-build build clippy'
   [short]='nextest build short-tests'
-  [random]='random-tests'
+  [random]='random-tests fuzz-corpus'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first, except for SUITES_THAT_RUN_ALONE.
   [suites]='sites soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke monitoring nat nix documents deploy memory dependency'

@@ -139,6 +139,13 @@ are_named_tests_known() {
   return "$code"
 }
 
+# Only a build of its own has the fuzz targets, so that neither a release build nor the group `short` compiles them.
+# tests/features/Cargo.toml explains the second package.
+replay_fuzz_corpus() {
+  in_nextest --locked --lib --package aspen-node --package aspen-features --features aspen-node/fuzzing fuzz:: &&
+    has_no_warnings fuzz-corpus
+}
+
 short_tests() { are_named_tests_known && in_nextest --locked --tests --profile short --filterset "not ($RANDOM_TESTS)"; }
 
 step_format() { step format 'rustfmt on all Rust files' check_format; }
@@ -161,6 +168,9 @@ step_short-tests() {
 step_random-tests() {
   ! needs_tests random-tests || step random-tests 'the slowest random tests' \
     in_nextest --locked --tests --profile short --filterset "$RANDOM_TESTS"
+}
+step_fuzz-corpus() {
+  ! needs fuzz-corpus nextest || step fuzz-corpus 'the fuzz targets on the inputs of their corpus' replay_fuzz_corpus
 }
 
 # The group `processes`.

@@ -13,7 +13,7 @@ mod cut_off;
 mod election;
 mod ended_login;
 mod framing;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
 mod gateway;
 mod grpc;

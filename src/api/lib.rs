@@ -30,7 +30,7 @@ mod error;
 mod etcd;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fakes;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 pub mod fuzz;
 mod http;
 mod idling;

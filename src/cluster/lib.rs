@@ -18,7 +18,7 @@ pub mod comparison;
 pub mod connections;
 pub mod control_actor;
 pub mod control_plane;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod handler;

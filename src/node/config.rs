@@ -37,7 +37,7 @@ mod error;
 pub mod etcd;
 mod etcd_flags;
 pub mod flags;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
 mod hiqlite;
 mod home;

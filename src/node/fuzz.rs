@@ -2,7 +2,7 @@
 //! any input.
 //!
 //! A target is a function that panics if a property does not hold. `fuzz/` feeds it generated input, and the
-//! tests feed it the files in `fuzz/corpus`. This module is compiled only for tests and fuzzing.
+//! tests feed it the files in `fuzz/corpus`. Only the feature `fuzzing` compiles this module.
 
 use aspen_backup::export;
 use aspen_store::fuzz::{Seeds, changes, chunks, values};

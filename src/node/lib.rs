@@ -12,7 +12,7 @@ mod declaration;
 mod endpoint;
 mod entry;
 mod error;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzz;
 #[cfg(feature = "hiqlite")]

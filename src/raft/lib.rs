@@ -7,7 +7,7 @@ pub mod backend;
 pub mod clock_offset;
 pub mod consensus;
 pub mod forward;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 pub mod fuzz;
 pub mod guard;
 pub mod peers;

@@ -22,7 +22,7 @@
 //! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.
 //! - Bulk data, such as log entries and snapshots, never shares a connection with heartbeats and votes.
 
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(feature = "fuzzing")]
 pub mod fuzz;
 pub mod network;
 pub mod peer;
