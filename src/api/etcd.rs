@@ -37,7 +37,6 @@ mod status;
 mod waiters;
 mod watch;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::{
@@ -50,7 +49,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::method::run;
 pub(crate) use self::routes::Methods;
-use super::Shared;
+use super::{Node, Shared};
 use crate::auth::authenticate::{Caller, Credentials};
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
@@ -66,11 +65,6 @@ const LEADER_WAIT_MS: u64 = 3_000;
 
 /// Pause between two checks for a leader.
 const LEADER_POLL_INTERVAL_MS: u64 = 20;
-
-/// A handle to the API's shared state. Each etcd method's handler receives one.
-#[derive(Clone, derive_more::Deref)]
-#[deref(forward)]
-pub(crate) struct Etcd(pub(crate) Arc<Shared>);
 
 impl Shared {
     /// Returns the services for keys, leases and users. Fails with the hiqlite backend, which has no such
@@ -89,7 +83,7 @@ impl Shared {
     }
 }
 
-impl Etcd {
+impl Node {
     /// Identifies the sender of a request. If the client requires a leader (`hasleader`), first waits up to
     /// `LEADER_WAIT_MS` for one, and fails with `NoQuorum` if there is still none. Waiting helps because a
     /// newly started node finds its leader in a moment, and some clients do not retry.
@@ -141,8 +135,8 @@ pub(crate) fn methods() -> Methods {
     Methods::default()
         .keys::<_, RangeResponse, _, _>("etcdserverpb.KV/Range", &["kv/range"], kv::range)
         // As in etcd, the JSON gateway does not serve this method.
-        .keys::<_, RangeStreamResponse, _, _>("etcdserverpb.KV/RangeStream", &[], |etcd, caller, request| {
-            kv::range_stream(etcd, caller, request)
+        .keys::<_, RangeStreamResponse, _, _>("etcdserverpb.KV/RangeStream", &[], |node, caller, request| {
+            kv::range_stream(node, caller, request)
                 .map_ok(|answer| method::Answered::Chunked(Box::new(answer)))
         })
         .keys::<_, PutResponse, _, _>("etcdserverpb.KV/Put", &["kv/put"], kv::put)

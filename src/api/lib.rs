@@ -81,7 +81,7 @@ pub use self::server::tls::issued::{CertificateRequest, IssuedCertificate};
 pub use self::server::tls::{OwnCertificate, Tls, TlsProblem, TlsSource};
 pub use client_urls::ClientUrls;
 use error::ApiError;
-use etcd::{Etcd, grpc_message};
+use etcd::grpc_message;
 pub use metrics_port::serve_metrics;
 pub use server::listeners::ClientListener;
 pub use server::{ClientPort, serve};
@@ -190,6 +190,11 @@ impl Bounds {
         self.request_timeout * 4 / 5
     }
 }
+
+/// This node, as the handlers of both APIs see it: a handle to the state that they share.
+#[derive(Clone, derive_more::Deref)]
+#[deref(forward)]
+struct Node(Arc<Shared>);
 
 /// The state that all request handlers share: the node's components, and the API's limits, queues and
 /// metrics.
@@ -350,7 +355,7 @@ impl Api {
         let sender = Credentials::of(&request, connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
-                let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
+                let serve = |request| route.serve(Node(self.shared.clone()), &sender, request);
                 let call = route.metrics.begin(sender.trace.began);
                 let (response, elapsed) =
                     middleware::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await;

@@ -295,7 +295,7 @@ async fn admit(
 }
 
 fn is_etcd_route(route: &str) -> bool {
-    ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
+    ETCD_PATHS.iter().any(|node| route.starts_with(node))
 }
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {

@@ -12,12 +12,12 @@ use aspen_model::messages::etcdserverpb::{
 use aspen_model::{AuthError, AuthNoun, Client, KeyRange, ROOT};
 use aspen_store::mvcc::auth::{Access, AuthView};
 
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::auth::authenticate::Who;
 use crate::refusal::Refusal;
 
 pub(super) async fn get_user(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     AuthUserGetRequest { name }: AuthUserGetRequest,
 ) -> Result<AuthUserGetResponse, Refusal> {
@@ -28,18 +28,18 @@ pub(super) async fn get_user(
     if client.is_none() {
         permitted?;
     }
-    let view = current_view(&etcd, &caller).await?;
+    let view = current_view(&node, &caller).await?;
     // A client and a user can have the same name. Only an administrator then sees the user.
     let roles = match (view.user(&name)?.filter(|_| sees_stored), client) {
         (Some(user), _) => user.roles,
         (None, Some(client)) => roles_of(client, &view)?,
         (None, None) => return Err(AuthError::NotFound { what: AuthNoun::User, name }.into()),
     };
-    Ok(AuthUserGetResponse { header: etcd.header_now()?, roles })
+    Ok(AuthUserGetResponse { header: node.header_now()?, roles })
 }
 
 pub(super) async fn get_role(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     AuthRoleGetRequest { role: name }: AuthRoleGetRequest,
 ) -> Result<AuthRoleGetResponse, Refusal> {
@@ -48,7 +48,7 @@ pub(super) async fn get_role(
     if owner.or(holder).is_none() && caller.user().is_none_or(|user| !user.roles.contains(&name)) {
         caller.ensure_root()?;
     }
-    let view = current_view(&etcd, &caller).await?;
+    let view = current_view(&node, &caller).await?;
     let perm = match (owner, view.role(&name)?) {
         (Some(client), _) => own_permissions(client, &view)?,
         (None, Some(role)) => role.key_permission,
@@ -58,13 +58,13 @@ pub(super) async fn get_role(
         }
         (None, None) => return Err(AuthError::NotFound { what: AuthNoun::Role, name }.into()),
     };
-    Ok(AuthRoleGetResponse { header: etcd.header_now()?, perm })
+    Ok(AuthRoleGetResponse { header: node.header_now()?, perm })
 }
 
-async fn current_view(etcd: &Etcd, caller: &Caller) -> Result<AuthView, Refusal> {
-    etcd.refresh_auth().await?;
-    etcd.ensure_current(caller)?;
-    Ok(etcd.service()?.replica.reader().auth())
+async fn current_view(node: &Node, caller: &Caller) -> Result<AuthView, Refusal> {
+    node.refresh_auth().await?;
+    node.ensure_current(caller)?;
+    Ok(node.service()?.replica.reader().auth())
 }
 
 fn client_of(caller: &Caller) -> Option<&Client> {

@@ -22,7 +22,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Credentials, Etcd, calls, cut_off, gateway};
+use super::{Credentials, Node, calls, cut_off, gateway};
 use crate::admission::body::{drain_refused, read_more};
 use crate::admission::open::Priority;
 use crate::admission::output::held;
@@ -37,7 +37,7 @@ use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 pub(super) const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
 
 pub(super) async fn grpc(
-    etcd: Etcd,
+    node: Node,
     method: &Arc<Method>,
     sender: &Credentials,
     request: Request,
@@ -46,28 +46,28 @@ pub(super) async fn grpc(
     sender.timeout = grpc_timeout(request.headers());
     sender.can_go_elsewhere = true;
     let answered = async {
-        let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
-        let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
-        let caller = etcd.caller(&sender)?;
+        let (slot, framed) = receive(&node, method.kind, &sender, request).await?;
+        let message = unframe(&node, framed, ANONYMOUS_MAX_BYTES).await?;
+        let caller = node.caller(&sender)?;
         // If the sender of a health check may access this node, mark the connection as authenticated. That
         // lets a load balancer keep its connection although it sends only health checks.
-        if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
+        if method.kind == Kind::Probes && node.ensure_admitted(&caller).is_ok() {
             sender.connection.note_authenticated();
         }
         if let Handler::Streaming(call) = &method.handler {
             let requests = stream::iter([calls::check_stream_message(method, message)]).boxed();
-            let responses = call(etcd.clone(), caller, requests).await?.inspect(move |_| {
+            let responses = call(node.clone(), caller, requests).await?.inspect(move |_| {
                 let _held_until_the_end = &slot;
             });
             return Ok(responses.boxed());
         }
-        if etcd.is_cut_off() {
-            cut_off::admit(&etcd, method, &sender, message.clone()).await?;
+        if node.is_cut_off() {
+            cut_off::admit(&node, method, &sender, message.clone()).await?;
         }
         let answered = if method.kind == Kind::LogsIn {
-            cut_off::log_in(&etcd, method, &sender, message).await?
+            cut_off::log_in(&node, method, &sender, message).await?
         } else {
-            calls::call(&etcd, method, &sender, message).await?
+            calls::call(&node, method, &sender, message).await?
         };
         let Answered::Whole(answer, _) = answered else {
             panic!("a method without credentials returned keys");
@@ -75,20 +75,20 @@ pub(super) async fn grpc(
         Ok(stream::iter([Ok(Outgoing::Whole(Bytes::copy_from_slice(answer.message())))]).boxed())
     };
     match answered.await {
-        Ok(responses) => (Extension(Streamed::Messages), grpc_response(&etcd, responses)).into_response(),
+        Ok(responses) => (Extension(Streamed::Messages), grpc_response(&node, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }
 }
 
 pub(super) async fn json(
-    etcd: Etcd,
+    node: Node,
     method: &Arc<Method>,
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    match receive(&etcd, method.kind, sender, request).await {
+    match receive(&node, method.kind, sender, request).await {
         Ok((_slot, json)) => {
-            gateway::answer(etcd, method.clone(), sender, json, None).await.unwrap_or_else(refused_as_json)
+            gateway::answer(node, method.clone(), sender, json, None).await.unwrap_or_else(refused_as_json)
         }
         Err(error) => error.into_response(),
     }
@@ -97,17 +97,17 @@ pub(super) async fn json(
 /// Takes a concurrency slot for a login or a health check, and reads the request's body. Uses the
 /// connection's own slot if one is free, otherwise a shared one, and fails if there is neither.
 async fn receive(
-    etcd: &Etcd,
+    node: &Node,
     kind: Kind,
     sender: &Credentials,
     mut request: Request,
 ) -> Result<(OwnedSemaphorePermit, Bytes), ApiError> {
     let (own, shared, max_count, what) = if kind == Kind::LogsIn {
-        (&sender.connection.login, &etcd.logins, LOGINS_MAX_COUNT, "logins in progress")
+        (&sender.connection.login, &node.logins, LOGINS_MAX_COUNT, "logins in progress")
     } else {
         (
             &sender.connection.health_calls,
-            &etcd.health_calls,
+            &node.health_calls,
             HEALTH_CALLS_MAX_COUNT,
             "health checks in progress",
         )
@@ -115,7 +115,7 @@ async fn receive(
     let slot = own.clone().try_acquire_owned().or_else(|_| shared.clone().try_acquire_owned());
     let slot = slot.map_err(|_| ApiError::TooMany { what, max_count })?;
     let timeout = Duration::from_millis(HTTP_HEADER_TIMEOUT_MS);
-    match tokio::time::timeout(timeout, read(etcd, sender, request.body_mut())).await {
+    match tokio::time::timeout(timeout, read(node, sender, request.body_mut())).await {
         Ok(Ok(body)) => Ok((slot, body)),
         Ok(Err(error)) => {
             drain_refused(request).await;
@@ -127,7 +127,7 @@ async fn receive(
     }
 }
 
-pub(super) async fn read(etcd: &Etcd, sender: &Credentials, body: &mut Body) -> Result<Bytes, ApiError> {
+pub(super) async fn read(node: &Node, sender: &Credentials, body: &mut Body) -> Result<Bytes, ApiError> {
     let mut bytes = Bytes::new();
     let mut charge = None;
     while read_more(body, &mut bytes).await? {
@@ -135,7 +135,7 @@ pub(super) async fn read(etcd: &Etcd, sender: &Credentials, body: &mut Body) -> 
             return Err(ApiError::BodyTooLarge { max_bytes: ANONYMOUS_MAX_BYTES });
         }
         drop(charge);
-        charge = Some(etcd.open.charge(&sender.connection, Priority::Unauthenticated, bytes.len())?);
+        charge = Some(node.open.charge(&sender.connection, Priority::Unauthenticated, bytes.len())?);
     }
     Ok(held(bytes, charge))
 }

@@ -17,13 +17,13 @@ use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthEnabling, KvError};
 use tonic::Status;
 
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::auth::declared::guard;
 use crate::auth::password;
 use crate::refusal::Refusal;
 use aspen_access::declared::PASSWORD_MAX_BYTES;
 
-impl Etcd {
+impl Node {
     /// Writes a change of users or roles on behalf of `caller`, an administrator, and records it in the audit
     /// log. Returns the revision for the response header.
     async fn change(&self, caller: &Caller, change: Change) -> Result<i64, Refusal> {
@@ -35,7 +35,7 @@ impl Etcd {
 }
 
 /// Hashes a new password. Clients may not send a hash of their own, because it could be a weak one.
-async fn hash(etcd: &Etcd, password: String, hashed: &str) -> Result<String, Refusal> {
+async fn hash(node: &Node, password: String, hashed: &str) -> Result<String, Refusal> {
     if !hashed.is_empty() {
         return Err(
             Status::invalid_argument("hashed passwords are not supported: send the plain password").into()
@@ -47,66 +47,66 @@ async fn hash(etcd: &Etcd, password: String, hashed: &str) -> Result<String, Ref
         ))
         .into());
     }
-    Ok(password::hash(password, etcd.service()?.replica.reader().cluster_version()?).await?)
+    Ok(password::hash(password, node.service()?.replica.reader().cluster_version()?).await?)
 }
 
 pub(super) async fn enable(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     _: AuthEnableRequest,
 ) -> Result<AuthEnableResponse, Refusal> {
     let token_key = rand::random::<[u8; 32]>().to_vec().into();
-    let revision = etcd.change(&caller, Change::Enable(AuthEnabling { token_key })).await?;
-    Ok(AuthEnableResponse { header: etcd.header(revision)? })
+    let revision = node.change(&caller, Change::Enable(AuthEnabling { token_key })).await?;
+    Ok(AuthEnableResponse { header: node.header(revision)? })
 }
 
 pub(super) async fn status(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     _: AuthStatusRequest,
 ) -> Result<AuthStatusResponse, Refusal> {
-    etcd.refresh_auth().await?;
-    let mark = etcd.service()?.replica.reader().auth_mark();
+    node.refresh_auth().await?;
+    let mark = node.service()?.replica.reader().auth_mark();
     // etcd's auth revision starts at 1, and Aspen's at 0.
     let auth_revision = mark.revision + 1;
-    Ok(AuthStatusResponse { header: etcd.header_now()?, enabled: mark.is_enabled, auth_revision })
+    Ok(AuthStatusResponse { header: node.header_now()?, enabled: mark.is_enabled, auth_revision })
 }
 
 pub(super) async fn add_user(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     mut request: AuthUserAddRequest,
 ) -> Result<AuthUserAddResponse, Refusal> {
     let password = std::mem::take(&mut request.password);
     if !request.options.is_some_and(|options| options.no_password) {
-        request.hashed_password = hash(&etcd, password, &request.hashed_password).await?;
+        request.hashed_password = hash(&node, password, &request.hashed_password).await?;
     }
-    let revision = etcd.change(&caller, Change::AddUser(request)).await?;
-    Ok(AuthUserAddResponse { header: etcd.header(revision)? })
+    let revision = node.change(&caller, Change::AddUser(request)).await?;
+    Ok(AuthUserAddResponse { header: node.header(revision)? })
 }
 
 pub(super) async fn change_password(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Refusal> {
     let password = std::mem::take(&mut request.password);
-    request.hashed_password = hash(&etcd, password.clone(), &request.hashed_password).await?;
+    request.hashed_password = hash(&node, password.clone(), &request.hashed_password).await?;
     // Check the password after hashing it, so that guessing a declared password is as slow here as in a
     // login.
-    guard::ensure_password_lasts(&etcd.api, &request.name, &password).await?;
-    let revision = etcd.change(&caller, Change::ChangePassword(request)).await?;
-    Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
+    guard::ensure_password_lasts(&node.api, &request.name, &password).await?;
+    let revision = node.change(&caller, Change::ChangePassword(request)).await?;
+    Ok(AuthUserChangePasswordResponse { header: node.header(revision)? })
 }
 
 pub(super) async fn grant_permission(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: AuthRoleGrantPermissionRequest,
 ) -> Result<AuthRoleGrantPermissionResponse, Refusal> {
     let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
-    match etcd.change(&caller, Change::GrantPermission(request)).await {
-        Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
+    match node.change(&caller, Change::GrantPermission(request)).await {
+        Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: node.header(revision)? }),
         // The write was refused because the permission's key range is empty, such as from `b` to `a`. Return
         // etcd's exact error text, because clients compare it.
         Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
@@ -119,9 +119,9 @@ pub(super) async fn grant_permission(
 /// Defines the handlers that need no logic of their own: each wraps its request in a `Change` and writes it.
 macro_rules! changes {
     ($($method:ident: $request:ident => $change:ident -> $response:ident;)*) => {$(
-        pub(super) async fn $method(etcd: Etcd, caller: Caller, request: $request) -> Result<$response, Refusal> {
-            let revision = etcd.change(&caller, Change::$change(request)).await?;
-            Ok($response { header: etcd.header(revision)? })
+        pub(super) async fn $method(node: Node, caller: Caller, request: $request) -> Result<$response, Refusal> {
+            let revision = node.change(&caller, Change::$change(request)).await?;
+            Ok($response { header: node.header(revision)? })
         }
     )*};
 }
@@ -137,21 +137,21 @@ changes! {
 }
 
 pub(super) async fn list_users(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     _: AuthUserListRequest,
 ) -> Result<AuthUserListResponse, Refusal> {
-    etcd.refresh_auth().await?;
-    let users = etcd.service()?.replica.reader().auth().users()?;
-    Ok(AuthUserListResponse { header: etcd.header_now()?, users })
+    node.refresh_auth().await?;
+    let users = node.service()?.replica.reader().auth().users()?;
+    Ok(AuthUserListResponse { header: node.header_now()?, users })
 }
 
 pub(super) async fn list_roles(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     _: AuthRoleListRequest,
 ) -> Result<AuthRoleListResponse, Refusal> {
-    etcd.refresh_auth().await?;
-    let roles = etcd.service()?.replica.reader().auth().roles()?;
-    Ok(AuthRoleListResponse { header: etcd.header_now()?, roles })
+    node.refresh_auth().await?;
+    let roles = node.service()?.replica.reader().auth().roles()?;
+    Ok(AuthRoleListResponse { header: node.header_now()?, roles })
 }

@@ -14,13 +14,13 @@ use aspen_model::{KvError, ReplyShare};
 use bytes::Bytes;
 
 use super::method::{Answered, Handler, Method, run};
-use super::{Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS};
+use super::{Credentials, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS, Node};
 use crate::admission::elements::{self, IN_TASK_MAX_FIELDS};
 use crate::refusal::Refusal;
 
 /// Runs a unary method.
 pub(super) async fn call(
-    etcd: &Etcd,
+    node: &Node,
     method: &Arc<Method>,
     sender: &Credentials,
     message: Bytes,
@@ -28,20 +28,20 @@ pub(super) async fn call(
     sender.trace.note_request_bytes(message.len());
     method.received_bytes.increment(message.len() as u64);
     if let Some(elements) = method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
-        return call_counted(etcd, method, sender, message, elements).await;
+        return call_counted(node, method, sender, message, elements).await;
     }
     // The message has more than `IN_TASK_MAX_FIELDS` fields, so other threads count its list elements and run
     // the call.
-    let etcd = etcd.clone();
+    let node = node.clone();
     let method = method.clone();
     let sender = sender.clone();
-    let shared = etcd.clone();
+    let shared = node.clone();
     let counted = method.clone();
     let bytes = message.clone();
     let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;
     shared
         .large_calls
-        .run(async move { call_counted(&etcd, &method, &sender, message, elements).await })
+        .run(async move { call_counted(&node, &method, &sender, message, elements).await })
         .await?
 }
 
@@ -51,17 +51,17 @@ pub(super) async fn call(
 /// If the cluster is not bootstrapped yet, retries for up to `LEADER_WAIT_MS`. Scripts for etcd send their
 /// first request right after starting the server, because etcd holds requests until it has a cluster.
 async fn call_counted(
-    etcd: &Etcd,
+    node: &Node,
     method: &Method,
     sender: &Credentials,
     message: Bytes,
     elements: usize,
 ) -> Result<Answered, Refusal> {
     let Handler::Unary(call) = &method.handler else { panic!("a stream was called with one request") };
-    let reserved = elements::reserve(etcd, sender, elements).await?;
+    let reserved = elements::reserve(node, sender, elements).await?;
     let mut waited_ms = 0;
     let mut answered = loop {
-        match run(etcd, sender, message.clone(), call).await {
+        match run(node, sender, message.clone(), call).await {
             Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
             answer => break answer.inspect_err(|refusal| sender.trace.note_refusal(refusal))?,
         }

@@ -12,7 +12,7 @@ use aspen_model::{ClusterError, MembershipChange, NodeId, Role};
 use tonic::Status;
 
 use super::client_addr::{client_addr, shares_loopback};
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
@@ -21,7 +21,7 @@ use crate::server::connection::Channel;
 /// report is still correct.
 const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
-impl Etcd {
+impl Node {
     fn members(&self, caller: &Caller) -> Vec<Member> {
         let status = self.api.cluster.status();
         let url = |addr: std::net::SocketAddr| format!("http://{addr}");
@@ -105,26 +105,26 @@ impl Etcd {
 }
 
 pub(super) async fn list(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Refusal> {
     if request.linearizable {
-        etcd.service()?.state.catch_up().await?;
+        node.service()?.state.catch_up().await?;
     }
     let max_age = Duration::from_millis(CLIENT_URLS_MAX_AGE_MS);
-    etcd.service()?.replica.reports.renew_responsive(max_age).await;
-    Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members(&caller) })
+    node.service()?.replica.reports.renew_responsive(max_age).await;
+    Ok(MemberListResponse { header: node.header(0)?, members: node.members(&caller) })
 }
 
-pub(super) async fn add(_: Etcd, _: Caller, _: MemberAddRequest) -> Result<MemberAddResponse, Refusal> {
+pub(super) async fn add(_: Node, _: Caller, _: MemberAddRequest) -> Result<MemberAddResponse, Refusal> {
     Err(Status::unimplemented(
         "Aspen adds no members by peer URL: list the new machine with the others in `initial_cluster` or `peers` on all of them, reload the members, and start the new node. Without a list, run `aspen ticket new` on a member, then `aspen-node --join TICKET` on the new node",
     ).into())
 }
 
 pub(super) async fn update(
-    _: Etcd,
+    _: Node,
     _: Caller,
     _: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Refusal> {
@@ -135,25 +135,25 @@ pub(super) async fn update(
 }
 
 pub(super) async fn remove(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     MemberRemoveRequest { id }: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Refusal> {
-    etcd.member(&caller, id)?;
+    node.member(&caller, id)?;
     let change = MembershipChange { remove: [NodeId(id)].into(), ..MembershipChange::default() };
-    let members = etcd.change_members(&caller, change).await?;
-    Ok(MemberRemoveResponse { header: etcd.header(0)?, members })
+    let members = node.change_members(&caller, change).await?;
+    Ok(MemberRemoveResponse { header: node.header(0)?, members })
 }
 
 pub(super) async fn promote(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     MemberPromoteRequest { id }: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Refusal> {
-    if !etcd.member(&caller, id)?.is_learner {
+    if !node.member(&caller, id)?.is_learner {
         return Err(Status::failed_precondition("etcdserver: can only promote a learner member").into());
     }
     let change = MembershipChange { promote: [NodeId(id)].into(), ..MembershipChange::default() };
-    let members = etcd.change_members(&caller, change).await?;
-    Ok(MemberPromoteResponse { header: etcd.header(0)?, members })
+    let members = node.change_members(&caller, change).await?;
+    Ok(MemberPromoteResponse { header: node.header(0)?, members })
 }

@@ -26,7 +26,7 @@ use tonic::Status;
 use super::framing::Messages;
 use super::method::{Answered, Method};
 use super::outgoing::Outgoing;
-use super::{Credentials, Etcd, calls};
+use super::{Credentials, Node, calls};
 use crate::admission::elements::IN_TASK_MAX_FIELDS;
 use crate::middleware::Kind;
 use crate::middleware::stream_end::until;
@@ -36,7 +36,7 @@ use crate::refusal::Refusal;
 /// if no member has a leader.
 const HOLD_MS: u64 = 250;
 
-impl Etcd {
+impl Node {
     pub(super) fn is_cut_off(&self) -> bool {
         self.api.service.as_ref().is_some_and(|service| service.state.leader_contact.is_cut_off())
     }
@@ -45,16 +45,16 @@ impl Etcd {
 /// Holds a unary call that needs a leader, and refuses it if this member is then still cut off. The call's
 /// handler must not have begun.
 pub(super) async fn admit(
-    etcd: &Etcd,
+    node: &Node,
     method: &Method,
     sender: &Credentials,
     message: Bytes,
 ) -> Result<(), Refusal> {
-    if !sender.needs_leader && !needs_leader(etcd, method, message) {
+    if !sender.needs_leader && !needs_leader(node, method, message) {
         return Ok(());
     }
     tokio::time::sleep(Duration::from_millis(HOLD_MS)).await;
-    if !etcd.is_cut_off() {
+    if !node.is_cut_off() {
         return Ok(());
     }
     Err(elsewhere(sender))
@@ -64,7 +64,7 @@ pub(super) async fn admit(
 /// may have changed the password. The connection remembers that login, so that the client's 100 attempts cost
 /// only one hash. Any other guess still costs a complete hash.
 pub(super) async fn log_in(
-    etcd: &Etcd,
+    node: &Node,
     method: &Arc<Method>,
     sender: &Credentials,
     message: Bytes,
@@ -73,10 +73,10 @@ pub(super) async fn log_in(
     let mac = blake3::keyed_hash(&KEY, &message);
     let failed_login = &sender.connection.failed_login;
     let is_repeated = *lock_anyway(failed_login) == Some(mac);
-    if !is_repeated || !etcd.is_cut_off() {
-        let outcome = calls::call(etcd, method, sender, message).await;
+    if !is_repeated || !node.is_cut_off() {
+        let outcome = calls::call(node, method, sender, message).await;
         let is_unconfirmed = matches!(outcome, Err(Refusal::Kv(KvError::NoQuorum { .. })));
-        let is_in_doubt = is_unconfirmed && etcd.is_cut_off();
+        let is_in_doubt = is_unconfirmed && node.is_cut_off();
         *lock_anyway(failed_login) = is_in_doubt.then_some(mac);
         if !is_in_doubt {
             return outcome;
@@ -95,7 +95,7 @@ fn elsewhere(sender: &Credentials) -> Refusal {
 }
 
 /// Whether a unary call needs a leader. A request that cannot be decoded here is left to its handler.
-fn needs_leader(etcd: &Etcd, method: &Method, message: Bytes) -> bool {
+fn needs_leader(node: &Node, method: &Method, message: Bytes) -> bool {
     if method.kind == Kind::Probes || method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {
         return false;
     }
@@ -104,7 +104,7 @@ fn needs_leader(etcd: &Etcd, method: &Method, message: Bytes) -> bool {
         "TxnRequest" => Tight::<TxnRequest>::decode(message).is_ok_and(|Tight(txn)| !txn.is_serializable()),
         "MemberListRequest" => MemberListRequest::decode(message).is_ok_and(|list| list.linearizable),
         "AuthenticateRequest" => {
-            AuthenticateRequest::decode(message).is_ok_and(|login| !can_verify(etcd, &login))
+            AuthenticateRequest::decode(message).is_ok_and(|login| !can_verify(node, &login))
         }
         // These calls concern this very member.
         "StatusRequest" | "AlarmRequest" | "HashRequest" | "HashKVRequest" | "DefragmentRequest" => false,
@@ -116,8 +116,8 @@ fn needs_leader(etcd: &Etcd, method: &Method, message: Bytes) -> bool {
 
 /// Whether this member can accept or reject a login without the leader's lists of users and clients. A user
 /// or a client that it does not know may have been added since it was cut off.
-fn can_verify(etcd: &Etcd, login: &AuthenticateRequest) -> bool {
-    let access = &etcd.api.access;
+fn can_verify(node: &Node, login: &AuthenticateRequest) -> bool {
+    let access = &node.api.access;
     let token = login.password.as_bytes();
     if login.name == ROOT && access.is_node_token(token) {
         return true;
@@ -125,7 +125,7 @@ fn can_verify(etcd: &Etcd, login: &AuthenticateRequest) -> bool {
     if looks_like_client_token(token) {
         return access.client_with_token(token).is_some();
     }
-    etcd.api.service.as_ref().is_some_and(|service| {
+    node.api.service.as_ref().is_some_and(|service| {
         let reader = service.replica.reader();
         reader.auth_mark().is_enabled && reader.auth().user(&login.name).is_ok_and(|user| user.is_some())
     })
@@ -134,10 +134,10 @@ fn can_verify(etcd: &Etcd, login: &AuthenticateRequest) -> bool {
 /// Runs a stream that requires a leader (`hasleader`). The stream is refused or ended as soon as this member
 /// is cut off, so that its client can still renew a short lease on another member.
 pub(super) async fn while_in_contact(
-    etcd: &Etcd,
+    node: &Node,
     begin: impl Future<Output = Result<Messages<Outgoing>, Refusal>>,
 ) -> Result<Messages<Outgoing>, Refusal> {
-    let state = etcd.service()?.state.clone();
+    let state = node.service()?.state.clone();
     let responses = tokio::select! {
         biased;
         () = state.leader_contact.await_cut_off() => return Err(no_leader()),

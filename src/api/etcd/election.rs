@@ -15,19 +15,19 @@ use super::framing::Messages;
 use super::kv::outcome;
 use super::lock::not_found_as_unknown;
 use super::waiters::{QueueEntry, is_created_at, keys_of};
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::admission::open::{Charge, Priority};
 use crate::refusal::Refusal;
 
 pub(super) async fn campaign(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     CampaignRequest { name, lease, value }: CampaignRequest,
 ) -> Result<CampaignResponse, Refusal> {
-    let lease = etcd.lease_or_new(&caller, &name, lease).await?;
+    let lease = node.lease_or_new(&caller, &name, lease).await?;
     let QueueEntry { key, created: rev } =
-        etcd.queue(&caller, &name, lease, value).await.map_err(not_found_as_unknown)?;
-    Ok(CampaignResponse { header: etcd.header_now()?, leader: Some(LeaderKey { name, key, rev, lease }) })
+        node.queue(&caller, &name, lease, value).await.map_err(not_found_as_unknown)?;
+    Ok(CampaignResponse { header: node.header_now()?, leader: Some(LeaderKey { name, key, rev, lease }) })
 }
 
 fn entry_of(leader: Option<LeaderKey>) -> Result<(QueueEntry, i64), Refusal> {
@@ -37,7 +37,7 @@ fn entry_of(leader: Option<LeaderKey>) -> Result<(QueueEntry, i64), Refusal> {
 }
 
 pub(super) async fn proclaim(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     ProclaimRequest { leader, value }: ProclaimRequest,
 ) -> Result<ProclaimResponse, Refusal> {
@@ -51,8 +51,8 @@ pub(super) async fn proclaim(
     // it is, so that this node retries the call under the new permissions.
     let refused =
         |refusal: Refusal| if refusal.is_outdated() { refusal } else { not_found_as_unknown(refusal) };
-    let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;
-    let header = etcd.header(reply.revision)?;
+    let reply = node.write(&caller, proclaim).await.map_err(refused)?;
+    let header = node.header(reply.revision)?;
     if !outcome!(reply, Txn).succeeded {
         return Err(Status::unknown("election: not leader").into());
     }
@@ -60,27 +60,27 @@ pub(super) async fn proclaim(
 }
 
 pub(super) async fn resign(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     ResignRequest { leader }: ResignRequest,
 ) -> Result<ResignResponse, Refusal> {
-    let revision = etcd.leave(&caller, &entry_of(leader)?.0).await?;
-    Ok(ResignResponse { header: etcd.header(revision)? })
+    let revision = node.leave(&caller, &entry_of(leader)?.0).await?;
+    Ok(ResignResponse { header: node.header(revision)? })
 }
 
 pub(super) async fn leader(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     LeaderRequest { name }: LeaderRequest,
 ) -> Result<LeaderResponse, Refusal> {
-    let (leader, revision) = etcd.first(&caller, &name).await?;
+    let (leader, revision) = node.first(&caller, &name).await?;
     let kv = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
-    Ok(LeaderResponse { header: etcd.header(revision)?, kv: Some(kv) })
+    Ok(LeaderResponse { header: node.header(revision)?, kv: Some(kv) })
 }
 
 /// The state of an `Observe` stream, which reports each new leader and each value that a leader proclaims.
 struct Observer {
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     name: bytes::Bytes,
     range: KeyRange,
@@ -95,23 +95,23 @@ struct Observer {
 }
 
 pub(super) async fn observe(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     mut requests: Messages<LeaderRequest>,
 ) -> Result<Messages<LeaderResponse>, Refusal> {
     let request =
         requests.next().await.ok_or_else(|| Status::invalid_argument("the request is missing"))??;
     let range = keys_of(&request.name);
-    let found = etcd.read(&caller, range.clone().into()).await?;
+    let found = node.read(&caller, range.clone().into()).await?;
     let revision: Revision = found.header.map_or(0, |header| header.revision).into();
-    let mut changes = etcd.service()?.replica.reader().watch();
+    let mut changes = node.service()?.replica.reader().watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
     changes.add(0, watched, Some(revision.next()));
     let (last_sent, ready, charge) = Default::default();
     // Copy the name, because a slice would keep the whole request buffer alive as long as the stream.
     let name = request.name.to_vec().into();
     let queue = found.kvs;
-    let mut observer = Observer { etcd, caller, name, range, queue, charge, changes, last_sent, ready };
+    let mut observer = Observer { node, caller, name, range, queue, charge, changes, last_sent, ready };
     observer.note(revision)?;
     let leaders =
         stream::try_unfold(
@@ -123,11 +123,11 @@ pub(super) async fn observe(
 
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, Refusal> {
-        let mut conditions = self.etcd.conditions();
+        let mut conditions = self.node.conditions();
         loop {
-            self.etcd.ensure_may_still_read(&mut self.caller, &self.range)?;
+            self.node.ensure_may_still_read(&mut self.caller, &self.range)?;
             if let Some((kv, revision)) = self.ready.pop_front() {
-                return Ok(LeaderResponse { header: self.etcd.header(revision)?, kv: Some(kv) });
+                return Ok(LeaderResponse { header: self.node.header(revision)?, kv: Some(kv) });
             }
             let news = tokio::select! {
                 news = self.changes.next() => news,
@@ -183,7 +183,7 @@ impl Observer {
             self.queue.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + 2 * kv.value.len()).sum();
         self.charge = None;
         self.charge =
-            Some(self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?);
+            Some(self.node.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?);
         let leader = self.queue.iter().min_by_key(|kv| kv.create_revision);
         if let Some(leader) = leader
             && self.last_sent.as_ref() != Some(leader)

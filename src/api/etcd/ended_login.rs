@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::anonymous::{self, ANONYMOUS_MAX_BYTES};
 use super::framing::{framed_bytes, unframe_cheaply};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Credentials, Etcd, gateway, json, watch};
+use super::{Credentials, Node, gateway, json, watch};
 use crate::admission::body::{parse_json, read_more};
 use crate::admission::open::{Priority, STREAM_BYTES};
 use crate::admission::sending::Streamed;
@@ -40,15 +40,15 @@ const CANCELLATIONS_MAX_COUNT: usize = 32;
 
 const REQUESTS_TIMEOUT: Duration = Duration::from_millis(HTTP_HEADER_TIMEOUT_MS);
 
-pub(super) fn grpc(etcd: &Etcd, sender: &Credentials, body: Body) -> Response {
-    let charge = match etcd.open.charge(&sender.connection, Priority::Unauthenticated, STREAM_BYTES) {
+pub(super) fn grpc(node: &Node, sender: &Credentials, body: Body) -> Response {
+    let charge = match node.open.charge(&sender.connection, Priority::Unauthenticated, STREAM_BYTES) {
         Ok(charge) => charge,
         Err(full) => return refused(full.into()),
     };
     sender.trace.count_denial(&ended());
     let (created, mut to_cancel) = mpsc::channel(CANCELLATIONS_MAX_COUNT);
     // A task reads the requests, because the responses are not polled while the client reads none of them.
-    let reading = timeout(REQUESTS_TIMEOUT, read_stream(etcd.clone(), sender.clone(), body, created));
+    let reading = timeout(REQUESTS_TIMEOUT, read_stream(node.clone(), sender.clone(), body, created));
     let reading = AbortOnDropHandle::new(tokio::spawn(reading));
     let cancellations = stream::poll_fn(move |context| to_cancel.poll_recv(context))
         .map(|()| Ok(Outgoing::from(cancellation())));
@@ -60,13 +60,13 @@ pub(super) fn grpc(etcd: &Etcd, sender: &Credentials, body: Body) -> Response {
         }
     });
     let responses = cancellations.chain(failure.filter_map(std::future::ready)).boxed();
-    (Extension(Streamed::Messages), grpc_response(etcd, responses)).into_response()
+    (Extension(Streamed::Messages), grpc_response(node, responses)).into_response()
 }
 
 /// Notifies `created` of each watch that the stream creates. Succeeds if the client ends the stream after at
 /// least one.
 async fn read_stream(
-    etcd: Etcd,
+    node: Node,
     sender: Credentials,
     mut body: Body,
     created: mpsc::Sender<()>,
@@ -80,7 +80,7 @@ async fn read_stream(
             return Err(ended());
         }
         drop(charge);
-        charge = Some(etcd.open.charge(&sender.connection, Priority::Unauthenticated, rest.len())?);
+        charge = Some(node.open.charge(&sender.connection, Priority::Unauthenticated, rest.len())?);
         while let Some(bytes) = framed_bytes(&rest).filter(|bytes| *bytes <= rest.len()) {
             total_bytes += bytes;
             if creates_watch(&unframe_cheaply(&rest.split_to(bytes)).await.ok_or_else(ended)?) {
@@ -92,8 +92,8 @@ async fn read_stream(
     if has_created { Ok(()) } else { Err(ended()) }
 }
 
-pub(super) async fn json(etcd: &Etcd, sender: &Credentials, body: Body) -> Response {
-    let Some(count @ 1..=CANCELLATIONS_MAX_COUNT) = count_watches(etcd, sender, body).await else {
+pub(super) async fn json(node: &Node, sender: &Credentials, body: Body) -> Response {
+    let Some(count @ 1..=CANCELLATIONS_MAX_COUNT) = count_watches(node, sender, body).await else {
         return refused_as_json(ended());
     };
     sender.trace.count_denial(&ended());
@@ -106,13 +106,13 @@ pub(super) async fn json(etcd: &Etcd, sender: &Credentials, body: Body) -> Respo
 
 /// Counts the watches that a request to the gateway creates. Returns `None` if its body is late, too long or
 /// invalid.
-async fn count_watches(etcd: &Etcd, sender: &Credentials, mut body: Body) -> Option<usize> {
-    let text = timeout(REQUESTS_TIMEOUT, anonymous::read(etcd, sender, &mut body)).await.ok()?.ok()?;
+async fn count_watches(node: &Node, sender: &Credentials, mut body: Body) -> Option<usize> {
+    let text = timeout(REQUESTS_TIMEOUT, anonymous::read(node, sender, &mut body)).await.ok()?.ok()?;
     let count = |text: &[u8]| {
         let requests = json::decode(&WatchRequest::full_name(), text).ok()?;
         Some(requests.filter(|request| creates_watch(request)).count())
     };
-    parse_json(etcd, text, count).await.ok()?
+    parse_json(node, text, count).await.ok()?
 }
 
 fn creates_watch(request: &[u8]) -> bool {

@@ -9,7 +9,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 
-use super::Etcd;
+use super::Node;
 use crate::refusal::Refusal;
 
 /// Bytes by which a client's gRPC message may exceed the request size limit, `request_max_bytes`. etcd allows
@@ -70,8 +70,8 @@ pub(super) fn framed_bytes(begun: &[u8]) -> Option<usize> {
 }
 
 /// The maximum length of a client's message, including its prefix.
-pub(super) fn framed_max_bytes(etcd: &Etcd) -> usize {
-    PREFIX_BYTES + etcd.request_limits().request_max_bytes + MESSAGE_OVERHEAD_BYTES
+pub(super) fn framed_max_bytes(node: &Node) -> usize {
+    PREFIX_BYTES + node.request_limits().request_max_bytes + MESSAGE_OVERHEAD_BYTES
 }
 
 /// The error for a message that exceeds the limit, with etcd's text.
@@ -82,10 +82,10 @@ pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
 
 /// Strips the gRPC prefix from `framed` and returns the message. A compressed message is decompressed, up to
 /// `max_bytes`.
-pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Result<Bytes, Refusal> {
+pub(super) async fn unframe(node: &Node, framed: Bytes, max_bytes: usize) -> Result<Bytes, Refusal> {
     match unframe_cheaply(&framed).await {
         Some(message) => Ok(message),
-        None => Ok(etcd.parsing.run(decompress(framed, max_bytes)).await??),
+        None => Ok(node.parsing.run(decompress(framed, max_bytes)).await??),
     }
 }
 

@@ -20,7 +20,7 @@ use tonic::Status;
 use super::framing::Messages;
 use super::method::{Answered, Handler, Method, begin};
 use super::outgoing::Outgoing;
-use super::{Credentials, Etcd, calls, json, long_reply};
+use super::{Credentials, Node, calls, json, long_reply};
 use crate::admission::body::{RawBody, parse_json};
 use crate::admission::input::BodyBudget;
 use crate::admission::output;
@@ -41,14 +41,14 @@ const TXN_JSON_FACTOR: usize = 8;
 pub(super) const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
 
 pub(super) async fn serve(
-    etcd: Etcd,
+    node: Node,
     method: &Arc<Method>,
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    match RawBody::take(&mut request, &etcd, sender, etcd.request_limits().json_max_bytes()).await {
+    match RawBody::take(&mut request, &node, sender, node.request_limits().json_max_bytes()).await {
         Ok(RawBody { bytes, held }) => {
-            let answered = answer(etcd, method.clone(), sender, bytes, Some(held)).await;
+            let answered = answer(node, method.clone(), sender, bytes, Some(held)).await;
             answered.unwrap_or_else(|refusal| refused_as_json(method.refusal(refusal)))
         }
         Err(error) => error.into_response(),
@@ -56,7 +56,7 @@ pub(super) async fn serve(
 }
 
 pub(super) async fn answer(
-    etcd: Etcd,
+    node: Node,
     method: Arc<Method>,
     sender: &Credentials,
     bytes: Bytes,
@@ -64,9 +64,9 @@ pub(super) async fn answer(
 ) -> Result<Response, Refusal> {
     let parsed = method.clone();
     let body_bytes = bytes.len();
-    let mut messages = parse_json(&etcd, bytes, move |json| json::decode(&parsed.request, json)).await??;
+    let mut messages = parse_json(&node, bytes, move |json| json::decode(&parsed.request, json)).await??;
     let may_last = method.kind == Kind::Waits || matches!(method.handler, Handler::Streaming(_));
-    let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&etcd, sender, body_bytes));
+    let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&node, sender, body_bytes));
     let held = (lasting.transpose()?, held);
     match &method.handler {
         Handler::Unary(_) => {
@@ -76,7 +76,7 @@ pub(super) async fn answer(
                 )
                 .into());
             };
-            let (answer, share) = match calls::call(&etcd, &method, sender, message).await? {
+            let (answer, share) = match calls::call(&node, &method, sender, message).await? {
                 Answered::Whole(answer, share) => (answer, share),
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
@@ -90,7 +90,7 @@ pub(super) async fn answer(
             };
             drop(held);
             if method.response.ends_with(LeaseTimeToLiveResponse::NAME) {
-                etcd.service()?.leases.ensure_keys_fit_json(answer.message())?;
+                node.service()?.leases.ensure_keys_fit_json(answer.message())?;
             }
             let factor = if method.response.ends_with(TxnResponse::NAME) { TXN_JSON_FACTOR } else { 1 };
             let reply_bytes = answer.message().len() * factor;
@@ -107,8 +107,8 @@ pub(super) async fn answer(
                     tokio::task::coop::consume_budget().await;
                     Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });
-            let memory = etcd.replies.spare.clone();
-            let begun = begin(etcd, sender, requests.boxed(), call).await;
+            let memory = node.replies.spare.clone();
+            let begun = begin(node, sender, requests.boxed(), call).await;
             Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method, memory)
                 .await)
         }

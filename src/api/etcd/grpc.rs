@@ -22,7 +22,7 @@ use super::framing::{framed_bytes, framed_max_bytes, unframe};
 use super::long_reply::{self, Chunks};
 use super::method::{Answered, Method, Streaming, begin};
 use super::outgoing::{grpc_response, trailers};
-use super::{Credentials, Etcd, calls, cut_off, messages_in};
+use super::{Credentials, Node, calls, cut_off, messages_in};
 use crate::admission::body::RawBody;
 use crate::admission::output;
 use crate::admission::sending::Streamed;
@@ -31,28 +31,28 @@ use crate::refusal;
 use crate::refusal::refused;
 
 pub(super) async fn unary(
-    etcd: Etcd,
+    node: Node,
     method: &Arc<Method>,
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    let max_bytes = framed_max_bytes(&etcd);
+    let max_bytes = framed_max_bytes(&node);
     let answered = async {
         // The decompressed length of a compressed message is not known yet, so memory is reserved for the
         // longest allowed message.
         let length =
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
-            RawBody::take_framed(&mut request, &etcd, sender, max_bytes, length).await?;
-        let message = unframe(&etcd, bytes, max_bytes).await?;
+            RawBody::take_framed(&mut request, &node, sender, max_bytes, length).await?;
+        let message = unframe(&node, bytes, max_bytes).await?;
         held.keep(message.len());
         let _waiting = (method.kind == Kind::Waits)
-            .then(|| held.leave_queue(&etcd, sender, message.len()))
+            .then(|| held.leave_queue(&node, sender, message.len()))
             .transpose()?;
-        if etcd.is_cut_off() {
-            cut_off::admit(&etcd, method, sender, message.clone()).boxed().await?;
+        if node.is_cut_off() {
+            cut_off::admit(&node, method, sender, message.clone()).boxed().await?;
         }
-        calls::call(&etcd, method, sender, message).await
+        calls::call(&node, method, sender, message).await
     };
     let (body, share) = match answered.await {
         Ok(Answered::Whole(answer, share)) => {
@@ -101,7 +101,7 @@ fn with_trailers(chunks: Chunks) -> Body {
 }
 
 pub(super) async fn streaming(
-    etcd: Etcd,
+    node: Node,
     method: Arc<Method>,
     call: &Streaming,
     sender: &Credentials,
@@ -114,13 +114,13 @@ pub(super) async fn streaming(
     // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not
     // set it on a snapshot stream, which holds none of that memory and has its own timeout.
     let streamed = (!is_snapshot).then_some(Extension(Streamed::Messages));
-    let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
+    let requests = messages_in::messages(node.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();
-    let beginning = begin(etcd.clone(), sender, requests, call).boxed();
+    let beginning = begin(node.clone(), sender, requests, call).boxed();
     let begun =
-        if ends_when_cut_off { cut_off::while_in_contact(&etcd, beginning).await } else { beginning.await };
+        if ends_when_cut_off { cut_off::while_in_contact(&node, beginning).await } else { beginning.await };
     match begun {
-        Ok(responses) => (streamed, grpc_response(&etcd, responses)).into_response(),
+        Ok(responses) => (streamed, grpc_response(&node, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }
 }

@@ -23,11 +23,11 @@ pub(super) fn guarded(name: &str, method: Method) -> Method {
 
 fn guard<Q: Send + 'static, A: Send + 'static>(policy: Policy, call: Call<Q, A>) -> Call<Q, A> {
     let call = Arc::new(call);
-    Box::new(move |etcd, caller, request| {
+    Box::new(move |node, caller, request| {
         let call = call.clone();
         let guarded = async move {
-            let handler = |current| call(etcd.clone(), current, request);
-            etcd.run_authorized(policy, caller.credentials(), handler).await?
+            let handler = |current| call(node.clone(), current, request);
+            node.run_authorized(policy, caller.credentials(), handler).await?
         };
         guarded.boxed()
     })

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
 use super::framing::Messages;
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::refusal::Refusal;
 
 /// The service names whose health can be checked. The empty name means the whole server.
@@ -37,37 +37,37 @@ impl prost::Name for HealthListResponse {
 }
 
 pub(super) async fn check(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     request: HealthCheckRequest,
 ) -> Result<HealthCheckResponse, Refusal> {
     if !SERVICES.contains(&&*request.service) {
         return Err(Status::not_found("unknown service").into());
     }
-    Ok(response(etcd.api.is_ready(etcd.api.cluster.status().state)))
+    Ok(response(node.api.is_ready(node.api.cluster.status().state)))
 }
 
 /// Lists the health status of all services. A `List` request has no fields, so it is decoded as an empty
 /// `HealthCheckRequest`, which asks about the whole server.
 pub(super) async fn list(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: HealthCheckRequest,
 ) -> Result<HealthListResponse, Refusal> {
-    let status = check(etcd, caller, request).await?;
+    let status = check(node, caller, request).await?;
     Ok(HealthListResponse { statuses: SERVICES.map(|name| (name.to_owned(), status)).into() })
 }
 
 /// Streams the node's health status: first the current one, and then each change. A stopping node sends
 /// `NotServing` before it ends the stream.
 pub(super) async fn watch(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     mut requests: Messages<HealthCheckRequest>,
 ) -> Result<Messages<HealthCheckResponse>, Refusal> {
     let is_known = SERVICES.contains(&&*requests.try_next().await?.unwrap_or_default().service);
     let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
-    let conditions = etcd.conditions();
+    let conditions = node.conditions();
     let first = conditions.latest().is_ready;
     let later = stream::unfold(conditions, |mut conditions| async move {
         conditions.changed().await;
@@ -76,7 +76,7 @@ pub(super) async fn watch(
     let mut sent = None;
     let changes = stream::iter([first])
         .chain(later)
-        .take_until(etcd.api.stopping.clone().cancelled_owned())
+        .take_until(node.api.stopping.clone().cancelled_owned())
         .chain(stream::iter([false]))
         .map(move |is_ready| if is_known { response(is_ready) } else { unknown })
         .filter(move |status| std::future::ready(sent.replace(*status) != Some(*status)));

@@ -10,11 +10,11 @@ use aspen_service::read::answer::Answer;
 use aspen_store::mvcc::tight::Tight;
 use tonic::Status;
 
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::admission::write_window::write_in_turn;
 use crate::refusal::Refusal;
 
-impl Etcd {
+impl Node {
     /// Checks the caller's permissions, runs the write `op`, and returns its whole reply. Use it only for
     /// writes whose reply is short.
     pub(super) async fn write(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Reply, Refusal> {
@@ -95,12 +95,12 @@ macro_rules! outcome {
 }
 pub(super) use outcome;
 
-pub(super) async fn range(etcd: Etcd, caller: Caller, request: RangeRequest) -> Result<Answer, Refusal> {
-    etcd.range(&caller, request).await
+pub(super) async fn range(node: Node, caller: Caller, request: RangeRequest) -> Result<Answer, Refusal> {
+    node.range(&caller, request).await
 }
 
 pub(super) async fn range_stream(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: RangeRequest,
 ) -> Result<Answer, Refusal> {
@@ -112,27 +112,27 @@ pub(super) async fn range_stream(
     if request.is_filtered() {
         return Err(Status::unimplemented("RangeStream does not support revision filters").into());
     }
-    etcd.range(&caller, request).await
+    node.range(&caller, request).await
 }
 
-pub(super) async fn put(etcd: Etcd, caller: Caller, request: PutRequest) -> Result<Answer, Refusal> {
-    etcd.change_keys(&caller, request).await
+pub(super) async fn put(node: Node, caller: Caller, request: PutRequest) -> Result<Answer, Refusal> {
+    node.change_keys(&caller, request).await
 }
 
 pub(super) async fn delete_range(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: DeleteRangeRequest,
 ) -> Result<Answer, Refusal> {
-    etcd.change_keys(&caller, request).await
+    node.change_keys(&caller, request).await
 }
 
 pub(super) async fn txn(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     Tight(request): Tight<TxnRequest>,
 ) -> Result<Answer, Refusal> {
-    etcd.change_keys(&caller, request).await
+    node.change_keys(&caller, request).await
 }
 
 /// Gives each of a transaction's responses a header that has only a revision: the one that its operation saw.
@@ -172,10 +172,10 @@ fn header_of(response: &mut Response) -> &mut Option<ResponseHeader> {
 }
 
 pub(super) async fn compact(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Refusal> {
-    let reply = etcd.write(&caller, request::Op::Compaction(request)).await?;
-    Ok(CompactionResponse { header: etcd.header(reply.revision)? })
+    let reply = node.write(&caller, request::Op::Compaction(request)).await?;
+    Ok(CompactionResponse { header: node.header(reply.revision)? })
 }

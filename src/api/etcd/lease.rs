@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use super::framing::{Framed, Messages};
 use super::kv::outcome;
 use super::method::Answered;
-use super::{Caller, Credentials, Etcd};
+use super::{Caller, Credentials, Node};
 use crate::admission::open::Priority;
 use crate::refusal::Refusal;
 
@@ -37,7 +37,7 @@ const OWN_RENEWALS_MAX_COUNT: usize = 4;
 /// The memory that is reserved for each lease renewal in progress.
 const RENEWAL_BYTES: usize = 2 * 1024;
 
-impl Etcd {
+impl Node {
     /// Returns the IDs of all leases. As in etcd, it fails unless the sender may read all keys that are
     /// attached to those leases.
     pub(crate) async fn list_leases(&self, sender: &Credentials) -> Result<Vec<i64>, Refusal> {
@@ -63,26 +63,26 @@ impl Etcd {
 
 /// Grants a lease. If the request's ID is 0, this node chooses one at random.
 pub(crate) async fn grant(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Refusal> {
     // Enforce the limit on the number of leases before writing. Each member keeps all leases in memory, and
     // cannot refuse a grant once it is committed.
-    let leases = etcd.service()?.replica.reader().leases();
-    let max_count = etcd.api.memory.leases_count;
+    let leases = node.service()?.replica.reader().leases();
+    let max_count = node.api.memory.leases_count;
     if leases.count() >= max_count && leases.time_of(request.id).is_none() {
         return Err(KvError::TooManyLeases { max_count: max_count as u64 }.into());
     }
     loop {
         let id = if request.id == 0 { rand::random_range(1..=ID_MAX) } else { request.id };
-        match etcd.write(&caller, LeaseGrantRequest { id, ..request }).await {
+        match node.write(&caller, LeaseGrantRequest { id, ..request }).await {
             // The random ID is in use, so the loop tries another.
             Err(Refusal::Kv(KvError::LeaseExists { .. })) if request.id == 0 => {}
             granted => {
                 let reply = granted?;
                 return Ok(LeaseGrantResponse {
-                    header: etcd.header(reply.revision)?,
+                    header: node.header(reply.revision)?,
                     ..outcome!(reply, LeaseGrant)
                 });
             }
@@ -91,22 +91,22 @@ pub(crate) async fn grant(
 }
 
 pub(super) async fn revoke(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Refusal> {
-    let reply = etcd.revoke(&caller, request).await?;
-    Ok(LeaseRevokeResponse { header: etcd.header(reply.revision)? })
+    let reply = node.revoke(&caller, request).await?;
+    Ok(LeaseRevokeResponse { header: node.header(reply.revision)? })
 }
 
 pub(super) async fn keep_alive(
-    etcd: Etcd,
+    node: Node,
     mut caller: Caller,
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Result<Messages<LeaseKeepAliveResponse>, Refusal> {
-    etcd.ensure_writer(&caller)?;
+    node.ensure_writer(&caller)?;
     let own = Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT));
-    let open = etcd.open.clone();
+    let open = node.open.clone();
     let requests = requests.and_then(move |request| {
         let own = own.clone();
         // Reserve the renewal's memory from the budget for optional buffers, or else from the main budget.
@@ -119,42 +119,42 @@ pub(super) async fn keep_alive(
         }
     });
     let renewals = requests.map_ok(move |(LeaseKeepAliveRequest { id }, permit)| {
-        let allowed = etcd.ensure_still(&mut caller, |caller| etcd.ensure_writer(caller));
-        let etcd = etcd.clone();
+        let allowed = node.ensure_still(&mut caller, |caller| node.ensure_writer(caller));
+        let node = node.clone();
         let caller = caller.clone();
         async move {
             let _permit = permit;
             allowed?;
             let renewal = caller.trace().begin_renewal(id);
-            let renewed = renew(&etcd, &caller, id).await;
+            let renewed = renew(&node, &caller, id).await;
             renewal.end(&renewed);
             let ttl = i64::try_from(renewed?).unwrap_or(i64::MAX);
-            Ok(LeaseKeepAliveResponse { header: etcd.header_now()?, id, ttl })
+            Ok(LeaseKeepAliveResponse { header: node.header_now()?, id, ttl })
         }
     });
     Ok(renewals.try_buffered(RENEWALS_MAX_COUNT).boxed())
 }
 
-async fn renew(etcd: &Etcd, caller: &Caller, id: i64) -> Result<u64, Refusal> {
-    etcd.ensure_may_use_lease(caller, id).await?;
-    Ok(etcd.service()?.leases.keep_alive(id).await?)
+async fn renew(node: &Node, caller: &Caller, id: i64) -> Result<u64, Refusal> {
+    node.ensure_may_use_lease(caller, id).await?;
+    Ok(node.service()?.leases.keep_alive(id).await?)
 }
 
 pub(super) async fn time_to_live(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<Answered, Refusal> {
-    let lease = etcd.service()?.leases.get(id, keys).await?;
-    let header = etcd.header_now()?;
+    let lease = node.service()?.leases.get(id, keys).await?;
+    let header = node.header_now()?;
     let Some(lease) = lease else {
         let unknown = LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         return Ok(Answered::Whole(Framed::of(&unknown), ReplyShare::default()));
     };
     for key in keys_in(&lease.encoded_keys) {
-        etcd.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
+        node.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
     }
-    etcd.ensure_current(&caller)?;
+    node.ensure_current(&caller)?;
     let seconds = |time: std::time::Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let (ttl, granted_ttl) = (seconds(lease.time.left), seconds(lease.time.ttl));
     let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: Vec::new() };
@@ -162,11 +162,11 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn leases(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Refusal> {
-    let leases = etcd.list_leases(caller.credentials()).await?;
+    let leases = node.list_leases(caller.credentials()).await?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(LeaseLeasesResponse { header: etcd.header_now()?, leases })
+    Ok(LeaseLeasesResponse { header: node.header_now()?, leases })
 }

@@ -9,13 +9,13 @@ use tonic::{Code, Status};
 
 use super::lease::grant;
 use super::waiters::keys_of;
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::refusal::Refusal;
 
 /// Time to live of the lease that is granted for a lock whose request names no lease.
 const LOCK_TTL_S: i64 = 60;
 
-impl Etcd {
+impl Node {
     /// Returns `lease` if it is not 0, and otherwise grants a new lease for the lock or election `name`.
     /// Checks the caller's permissions first, so that a denied request leaves neither a lease nor a key
     /// behind.
@@ -47,20 +47,20 @@ pub(super) fn not_found_as_unknown(refusal: Refusal) -> Refusal {
 }
 
 pub(super) async fn lock(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     LockRequest { name, lease }: LockRequest,
 ) -> Result<LockResponse, Refusal> {
-    let lease = etcd.lease_or_new(&caller, &name, lease).await?;
-    let entry = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(not_found_as_unknown)?;
-    Ok(LockResponse { header: etcd.header_now()?, key: entry.key })
+    let lease = node.lease_or_new(&caller, &name, lease).await?;
+    let entry = node.queue(&caller, &name, lease, Bytes::new()).await.map_err(not_found_as_unknown)?;
+    Ok(LockResponse { header: node.header_now()?, key: entry.key })
 }
 
 pub(super) async fn unlock(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     UnlockRequest { key }: UnlockRequest,
 ) -> Result<UnlockResponse, Refusal> {
-    let reply = etcd.write(&caller, DeleteRangeRequest::from(KeyRange::key(key))).await?;
-    Ok(UnlockResponse { header: etcd.header(reply.revision)? })
+    let reply = node.write(&caller, DeleteRangeRequest::from(KeyRange::key(key))).await?;
+    Ok(UnlockResponse { header: node.header(reply.revision)? })
 }

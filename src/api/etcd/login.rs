@@ -11,7 +11,7 @@ use aspen_model::messages::etcdserverpb::{AuthenticateRequest, AuthenticateRespo
 use aspen_model::{AuthError, ROOT};
 use bytes::Bytes;
 
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::auth::authenticate::Who;
 use crate::auth::user_token;
 use crate::refusal::Refusal;
@@ -28,67 +28,67 @@ enum Checked {
 }
 
 pub(super) async fn authenticate(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     login: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Refusal> {
     // Accept the node's token as the password of `root`, and a client's token as the password for that
     // client's name. The token is returned unchanged. This serves programs that can send only a name and a
     // password.
-    let token = if login.name == ROOT && etcd.api.access.is_node_token(login.password.as_bytes()) {
+    let token = if login.name == ROOT && node.api.access.is_node_token(login.password.as_bytes()) {
         login.password
     } else if looks_like_client_token(login.password.as_bytes()) {
-        log_in_client(&etcd, &caller, login).await?
+        log_in_client(&node, &caller, login).await?
     } else {
-        log_in_user(&etcd, &caller, &login).await?
+        log_in_user(&node, &caller, &login).await?
     };
     caller.credentials().connection.note_authenticated();
-    Ok(AuthenticateResponse { header: etcd.header_now()?, token })
+    Ok(AuthenticateResponse { header: node.header_now()?, token })
 }
 
-async fn log_in_client(etcd: &Etcd, caller: &Caller, login: AuthenticateRequest) -> Result<String, Refusal> {
-    let client = || etcd.api.access.client_with_token(login.password.as_bytes());
+async fn log_in_client(node: &Node, caller: &Caller, login: AuthenticateRequest) -> Result<String, Refusal> {
+    let client = || node.api.access.client_with_token(login.password.as_bytes());
     let is_right = || client().is_some_and(|client| client.name == login.name);
     if !is_right() {
-        refresh(etcd, caller).await?;
+        refresh(node, caller).await?;
     }
     if is_right() { Ok(login.password) } else { Err(AuthError::BadPassword.into()) }
 }
 
-async fn log_in_user(etcd: &Etcd, caller: &Caller, login: &AuthenticateRequest) -> Result<String, Refusal> {
-    let reader = etcd.service()?.replica.reader();
+async fn log_in_user(node: &Node, caller: &Caller, login: &AuthenticateRequest) -> Result<String, Refusal> {
+    let reader = node.service()?.replica.reader();
     if !reader.auth_mark().is_enabled {
-        etcd.refresh_auth().await?;
+        node.refresh_auth().await?;
     }
     let ensure_enabled = || reader.auth_mark().is_enabled.then_some(()).ok_or(AuthError::NotEnabled);
     ensure_enabled()?;
     if login.password.len() > PASSWORD_MAX_BYTES {
         return Err(AuthError::BadPassword.into());
     }
-    let hash = match check(etcd, caller, login).await? {
+    let hash = match check(node, caller, login).await? {
         Checked::Right { token } => return Ok(token),
         Checked::Wrong { hash } => hash,
     };
-    refresh(etcd, caller).await?;
+    refresh(node, caller).await?;
     ensure_enabled()?;
     let has_changed = reader.auth().user(&login.name)?.map(|user| user.password) != hash;
-    if has_changed && let Checked::Right { token } = check(etcd, caller, login).await? {
+    if has_changed && let Checked::Right { token } = check(node, caller, login).await? {
         return Ok(token);
     }
     Err(AuthError::BadPassword.into())
 }
 
-async fn check(etcd: &Etcd, caller: &Caller, login: &AuthenticateRequest) -> Result<Checked, Refusal> {
-    let reader = etcd.service()?.replica.reader();
+async fn check(node: &Node, caller: &Caller, login: &AuthenticateRequest) -> Result<Checked, Refusal> {
+    let reader = node.service()?.replica.reader();
     // Read the user only after waiting for the login's turn, because the password may change during the wait.
-    let turn = etcd.login_queue.turn(caller.credentials()).await?;
+    let turn = node.login_queue.turn(caller.credentials()).await?;
     let view = reader.auth();
     let user = view.user(&login.name)?;
     // Log the name only if such a user exists. An unknown name may be a password that was typed into the
     // wrong field.
     user.clone().map_or(Who::Anyone, Who::User).note_in(caller.trace());
     let (password, version) = (login.password.clone(), reader.cluster_version()?);
-    let is_right = etcd.verified_passwords.verify(turn, user.as_ref(), password, version).await?;
+    let is_right = node.verified_passwords.verify(turn, user.as_ref(), password, version).await?;
     match user {
         Some(user) if is_right => {
             let key = view.token_key()?.ok_or(AuthError::NotEnabled)?;
@@ -100,10 +100,10 @@ async fn check(etcd: &Etcd, caller: &Caller, login: &AuthenticateRequest) -> Res
 
 /// Fetches the leader's users and clients. A member that is cut off holds a login on the JSON gateway, but
 /// fails one over gRPC at once, so that [`super::cut_off`] can send its client elsewhere.
-async fn refresh(etcd: &Etcd, caller: &Caller) -> Result<(), Refusal> {
-    if caller.credentials().can_go_elsewhere || etcd.api.service.is_none() {
-        Ok(etcd.refresh_unless_cut_off().await?)
+async fn refresh(node: &Node, caller: &Caller) -> Result<(), Refusal> {
+    if caller.credentials().can_go_elsewhere || node.api.service.is_none() {
+        Ok(node.refresh_unless_cut_off().await?)
     } else {
-        etcd.refresh_auth().await
+        node.refresh_auth().await
     }
 }

@@ -14,39 +14,39 @@ use aspen_store::state::store::DefragError;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::refusal::Refusal;
 
 /// Lists a `NOSPACE` alarm for each member whose disk is full. Requests to set or clear alarms do nothing: an
 /// alarm ends by itself when the disk has space again.
-pub(super) async fn alarm(etcd: Etcd, _: Caller, request: AlarmRequest) -> Result<AlarmResponse, Refusal> {
-    let header = etcd.header_applied()?;
+pub(super) async fn alarm(node: Node, _: Caller, request: AlarmRequest) -> Result<AlarmResponse, Refusal> {
+    let header = node.header_applied()?;
     if request.action() != AlarmAction::Get || request.alarm() == AlarmType::Corrupt {
         return Ok(AlarmResponse { header, alarms: Vec::new() });
     }
-    let nodes = etcd.api.agents.overview().await.into_iter();
-    let full = nodes.filter(|node| {
-        let disk = node.report.as_ref().and_then(|report| report.disk);
+    let members = node.api.agents.overview().await.into_iter();
+    let full = members.filter(|member| {
+        let disk = member.report.as_ref().and_then(|report| report.disk);
         disk.is_some_and(|disk| matches!(disk.state, DiskState::Full | DiskState::Exhausted))
     });
-    let is_meant = |node: &aspen_model::status::MemberView| {
-        request.member_id == 0 || request.member_id == node.node_id.0
+    let is_meant = |member: &aspen_model::status::MemberView| {
+        request.member_id == 0 || request.member_id == member.node_id.0
     };
     let alarms = full.filter(is_meant);
     let alarms =
-        alarms.map(|node| AlarmMember { member_id: node.node_id.0, alarm: AlarmType::Nospace.into() });
+        alarms.map(|member| AlarmMember { member_id: member.node_id.0, alarm: AlarmType::Nospace.into() });
     Ok(AlarmResponse { header, alarms: alarms.collect() })
 }
 
 /// Releases this member's unused disk space to the file system, and answers when that is done.
 pub(super) async fn defragment(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Refusal> {
-    let service = etcd.service()?.clone();
-    let stopping = etcd.api.stopping.clone();
-    let turn = etcd.defragmenting.clone().lock_owned().await;
+    let service = node.service()?.clone();
+    let stopping = node.api.stopping.clone();
+    let turn = node.defragmenting.clone().lock_owned().await;
     // Run in a separate task, so that the defragmentation continues if the client gives up, as etcdctl does
     // after 5 s by default.
     let work = tokio::spawn(async move {
@@ -73,18 +73,18 @@ fn not_defragmented(error: DefragmentError) -> Refusal {
     Status::new(code, error.to_string()).into()
 }
 
-pub(super) async fn hash(etcd: Etcd, caller: Caller, _: HashRequest) -> Result<HashResponse, Refusal> {
-    let hashed = hash_kv(etcd, caller, HashKvRequest::default()).await?;
+pub(super) async fn hash(node: Node, caller: Caller, _: HashRequest) -> Result<HashResponse, Refusal> {
+    let hashed = hash_kv(node, caller, HashKvRequest::default()).await?;
     Ok(HashResponse { header: hashed.header, hash: hashed.hash })
 }
 
 /// The checksum of all keys at a revision. Members with the same data return the same checksum.
 pub(super) async fn hash_kv(
-    etcd: Etcd,
+    node: Node,
     _: Caller,
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Refusal> {
-    let service = etcd.service()?;
+    let service = node.service()?;
     let compacted: Revision = service.replica.reader().compacted_revision();
     // Read the current revision once, before hashing. `etcdctl` labels the hash with the header's revision,
     // so the header must not show a revision that was applied while the keys were read.
@@ -101,22 +101,22 @@ pub(super) async fn hash_kv(
         let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
         range.key = next_key(&last.key);
     }
-    let header = etcd.header(current.max(at))?;
+    let header = node.header(current.max(at))?;
     Ok(HashKvResponse { header, hash, compact_revision: compacted.into(), hash_revision: at.into() })
 }
 
 pub(super) async fn move_leader(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     MoveLeaderRequest { target_id }: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Refusal> {
-    let status = etcd.api.cluster.status();
+    let status = node.api.cluster.status();
     let target = NodeId(target_id);
     if status.leader == Some(target) {
         return Ok(MoveLeaderResponse::default());
     }
-    let moved = etcd.api.cluster.transfer_leader(Some(target));
-    let moved = etcd.audit(&caller).run("member transfer-leader", &format!("to node {target}"), moved).await;
+    let moved = node.api.cluster.transfer_leader(Some(target));
+    let moved = node.audit(&caller).run("member transfer-leader", &format!("to node {target}"), moved).await;
     moved.map_err(|error| match error {
         ClusterError::UnknownNode { .. } | ClusterError::NotHandedOver { .. } => {
             Refusal::from(Status::failed_precondition("etcdserver: bad leader transferee"))

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::framing::{self, Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe};
-use super::{Credentials, Etcd};
+use super::{Credentials, Node};
 use crate::admission::body::{read_beyond, read_more};
 use crate::admission::open::{Charge, Priority};
 use crate::admission::output::held;
@@ -58,12 +58,12 @@ struct Reader {
 /// The memory of one queued message, which is either private to its stream or shared.
 type Reservation = Either<OwnedSemaphorePermit, Charge>;
 
-pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<Bytes> {
-    let (mut waiting, messages) = mpsc::channel(etcd.api.memory.stream_window_bytes / RENEWAL_MIN_BYTES);
+pub(super) fn messages(node: Node, sender: Credentials, body: Body) -> Messages<Bytes> {
+    let (mut waiting, messages) = mpsc::channel(node.api.memory.stream_window_bytes / RENEWAL_MIN_BYTES);
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         let mut reader = Reader::new(body);
-        while let Some(message) = reader.next(&etcd, &sender).await.transpose() {
-            etcd.extend_login(&sender);
+        while let Some(message) = reader.next(&node, &sender).await.transpose() {
+            node.extend_login(&sender);
             let is_last = message.is_err();
             if waiting.feed(message.map_err(Box::new)).await.is_err() || is_last {
                 break;
@@ -84,16 +84,16 @@ impl Reader {
 
     /// Reads the next message and decompresses it if needed. Returns `None` at the end of the body. The
     /// returned bytes hold their memory reservation until they are dropped.
-    async fn next(&mut self, etcd: &Etcd, sender: &Credentials) -> Result<Option<Bytes>, Refusal> {
+    async fn next(&mut self, node: &Node, sender: &Credentials) -> Result<Option<Bytes>, Refusal> {
         if !self.fill(PREFIX_BYTES).await? {
             return if self.rest.is_empty() { Ok(None) } else { Err(cut_off()) };
         }
         let (bytes, max_bytes) =
-            (framing::framed_bytes(&self.rest).unwrap_or(0), framing::framed_max_bytes(etcd));
+            (framing::framed_bytes(&self.rest).unwrap_or(0), framing::framed_max_bytes(node));
         if bytes > max_bytes {
             return Err(framing::too_long(bytes, max_bytes).into());
         }
-        let arriving = self.charge(etcd, sender, bytes).await?;
+        let arriving = self.charge(node, sender, bytes).await?;
         let filled = tokio::time::timeout(Duration::from_millis(ARRIVAL_TIMEOUT_MS), self.fill(bytes)).await;
         if !filled
             .map_err(|_| Status::deadline_exceeded("timed out waiting for the rest of a stream message"))??
@@ -107,16 +107,16 @@ impl Reader {
         if bytes > SHORT_MAX_BYTES || has_cleared_backlog {
             self.rest = Bytes::copy_from_slice(&self.rest);
         }
-        let message = unframe(etcd, framed, max_bytes).boxed().await?;
+        let message = unframe(node, framed, max_bytes).boxed().await?;
         // The message is charged again at its final length, because decompression may have made it longer.
         drop(arriving);
-        let charge = self.charge(etcd, sender, message.len()).await?;
+        let charge = self.charge(node, sender, message.len()).await?;
         Ok(Some(held(message, charge)))
     }
 
     async fn charge(
         &mut self,
-        etcd: &Etcd,
+        node: &Node,
         sender: &Credentials,
         message_bytes: usize,
     ) -> Result<Reservation, Refusal> {
@@ -126,14 +126,14 @@ impl Reader {
             if let Ok(own) = self.own.clone().try_acquire_many_owned(permits) {
                 return Ok(Either::Left(own));
             }
-            if let Some(shared) = etcd.open.try_charge_for(&sender.connection, Priority::Call, bytes) {
+            if let Some(shared) = node.open.try_charge_for(&sender.connection, Priority::Call, bytes) {
                 return Ok(Either::Right(shared));
             }
-            if let Some(own) = self.await_own(etcd, permits).boxed().await? {
+            if let Some(own) = self.await_own(node, permits).boxed().await? {
                 return Ok(Either::Left(own));
             }
         }
-        Ok(Either::Right(etcd.open.charge(&sender.connection, Priority::Call, bytes)?))
+        Ok(Either::Right(node.open.charge(&sender.connection, Priority::Call, bytes)?))
     }
 
     /// Waits for the stream's private memory. Meanwhile the body is read into `rest`, where messages take far
@@ -141,13 +141,13 @@ impl Reader {
     /// window or the node's memory.
     async fn await_own(
         &mut self,
-        etcd: &Etcd,
+        node: &Node,
         permits: u32,
     ) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
         let timeout = Duration::from_millis(ARRIVAL_TIMEOUT_MS);
         let mut own = pin!(tokio::time::timeout(timeout, self.own.clone().acquire_many_owned(permits)));
         let mut is_open = true;
-        while self.charge_backlog(etcd) {
+        while self.charge_backlog(node) {
             tokio::select! {
                 biased;
                 acquired = &mut own => return Ok(acquired.ok().and_then(Result::ok)),
@@ -164,8 +164,8 @@ impl Reader {
     }
 
     /// Charges `rest` to memory that calls cannot use up. Returns false if it does not fit.
-    fn charge_backlog(&mut self, etcd: &Etcd) -> bool {
-        if self.rest.len() > etcd.api.memory.stream_window_bytes {
+    fn charge_backlog(&mut self, node: &Node) -> bool {
+        if self.rest.len() > node.api.memory.stream_window_bytes {
             return false;
         }
         // A buffer that grows can have twice the capacity that it uses, and does not shrink while it is
@@ -174,7 +174,7 @@ impl Reader {
         if self.backlog.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
             drop(self.backlog.take());
             self.backlog =
-                etcd.open.try_spare(bytes).or_else(|| etcd.open.try_charge(Priority::Reply, bytes));
+                node.open.try_spare(bytes).or_else(|| node.open.try_charge(Priority::Reply, bytes));
         }
         self.backlog.is_some()
     }
@@ -204,34 +204,34 @@ mod tests {
 
     const PROGRESS_REQUEST: Result<&[u8], std::convert::Infallible> = Ok(b"\0\0\0\0\x02\x1a\0");
 
-    fn full_node() -> (Etcd, Credentials, Vec<Charge>) {
+    fn full_node() -> (Node, Credentials, Vec<Charge>) {
         let state = ApiState { memory: MemorySizes::within(0), ..crate::tests::state(FakeStore::default()) };
-        let etcd = Etcd(Api::new(state).shared);
+        let node = Node(Api::new(state).shared);
         let connection = Arc::new(Connection::new(SocketOwner::default(), None, false));
         let all =
-            Vec::from_iter(std::iter::from_fn(|| etcd.open.charge(&connection, Priority::Reply, 500).ok()));
-        let sender = Credentials::of(&axum::extract::Request::default(), connection, &etcd.api);
-        (etcd, sender, all)
+            Vec::from_iter(std::iter::from_fn(|| node.open.charge(&connection, Priority::Reply, 500).ok()));
+        let sender = Credentials::of(&axum::extract::Request::default(), connection, &node.api);
+        (node, sender, all)
     }
 
     #[tokio::test]
     async fn a_burst_of_short_messages_waits_on_a_full_node() {
-        let (etcd, sender, _all) = full_node();
+        let (node, sender, _all) = full_node();
         let body = Body::from_stream(stream::repeat(PROGRESS_REQUEST).take(1_000));
-        let lengths = messages(etcd, sender, body).map(|message| message.unwrap().len());
+        let lengths = messages(node, sender, body).map(|message| message.unwrap().len());
         assert_eq!(lengths.collect::<Vec<_>>().await, [2; 1_000]);
     }
 
     #[tokio::test]
     async fn a_full_node_reads_single_messages_and_ends_a_flood_so_that_it_is_resumed() {
-        let (etcd, sender, _all) = full_node();
+        let (node, sender, _all) = full_node();
         let mut reader = Reader::new(Body::from_stream(stream::repeat(PROGRESS_REQUEST)));
         for _ in 0..100 {
-            reader.next(&etcd, &sender).await.unwrap().unwrap();
+            reader.next(&node, &sender).await.unwrap().unwrap();
         }
         let mut unhandled = Vec::new();
         let refusal = loop {
-            match reader.next(&etcd, &sender).await {
+            match reader.next(&node, &sender).await {
                 Ok(message) => unhandled.push(message),
                 Err(refusal) => break refusal,
             }

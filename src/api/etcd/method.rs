@@ -12,7 +12,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Etcd};
+use super::{Caller, Credentials, Node};
 use crate::admission::elements::Shape;
 use crate::admission::new_streams::NEW_STREAM_WAIT_MS;
 use crate::admission::open::STREAM_BYTES;
@@ -45,7 +45,7 @@ const READS: [&str; 15] = [
 ];
 
 pub(super) type Call<Q, A> =
-    Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
+    Box<dyn Fn(Node, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
 
 pub(super) type Unary = Call<Bytes, Answered>;
 pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
@@ -106,41 +106,41 @@ impl From<Answer> for Answered {
 /// fetches the current permissions from the leader and retries, for up to `OUTDATED_MAX_COUNT` attempts in
 /// total.
 pub(crate) async fn run<Q: Clone, A, R>(
-    etcd: &Etcd,
+    node: &Node,
     sender: &Credentials,
     message: Q,
-    call: impl Fn(Etcd, Caller, Q) -> R,
+    call: impl Fn(Node, Caller, Q) -> R,
 ) -> Result<A, Refusal>
 where
     R: Future<Output = Result<A, Refusal>>,
 {
     let mut attempts = 1;
     loop {
-        let caller = etcd.caller_with_leader(sender).await?;
-        match call(etcd.clone(), caller, message.clone()).await {
+        let caller = node.caller_with_leader(sender).await?;
+        match call(node.clone(), caller, message.clone()).await {
             Err(refusal) if refusal.is_outdated() && attempts < OUTDATED_MAX_COUNT => attempts += 1,
             answer => return answer,
         }
-        etcd.refresh_auth().boxed().await?;
+        node.refresh_auth().boxed().await?;
     }
 }
 
 /// Starts a streaming call, and reserves `STREAM_BYTES` of memory until its responses end or are dropped.
 pub(super) async fn begin(
-    etcd: Etcd,
+    node: Node,
     sender: &Credentials,
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, Refusal> {
-    let place = etcd.await_stream_charge(&sender.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
-    let caller = etcd.caller_with_leader(sender).await?;
-    let end = etcd.end_of_stream(sender).map(move |error| {
+    let place = node.await_stream_charge(&sender.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
+    let caller = node.caller_with_leader(sender).await?;
+    let end = node.end_of_stream(sender).map(move |error| {
         drop(place);
         error.into()
     });
     let (trace, of_requests) = (sender.trace.clone(), sender.trace.clone());
     trace.note_stream();
     let requests = requests.inspect_ok(move |message| of_requests.count_message(message.len())).boxed();
-    let responses = call(etcd, caller, requests).await.inspect_err(|refusal| trace.note_refusal(refusal))?;
+    let responses = call(node, caller, requests).await.inspect_err(|refusal| trace.note_refusal(refusal))?;
     Ok(until(responses, end).inspect_err(move |refusal| trace.count_denial(refusal)).boxed())
 }

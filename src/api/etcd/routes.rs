@@ -17,7 +17,7 @@ use super::framing::{Framed, Messages};
 use super::guard::guarded;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Etcd, anonymous, ended_login, gateway, grpc};
+use super::{Caller, Credentials, Node, anonymous, ended_login, gateway, grpc};
 use crate::admission::elements::Shape;
 use crate::admission::open::Priority;
 use crate::metrics::grpc::MethodMetrics;
@@ -59,28 +59,28 @@ impl Route {
         self.method.refusal(refusal)
     }
 
-    pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
+    pub(crate) async fn serve(&self, node: Node, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
         let is_anonymous = matches!(method.kind, Kind::LogsIn | Kind::Probes);
         let has_ended_login = request.extensions().get::<EndedLogin>().is_some();
         // Box the futures of all calls except unary gRPC. Otherwise they would enlarge this function's future
         // for every put and get.
         match (self.encoding, &method.handler) {
-            (Encoding::Grpc, _) if has_ended_login => ended_login::grpc(&etcd, sender, request.into_body()),
+            (Encoding::Grpc, _) if has_ended_login => ended_login::grpc(&node, sender, request.into_body()),
             (Encoding::Json, _) if has_ended_login => {
-                ended_login::json(&etcd, sender, request.into_body()).boxed().await
+                ended_login::json(&node, sender, request.into_body()).boxed().await
             }
             (Encoding::Grpc, _) if is_anonymous => {
-                anonymous::grpc(etcd, method, sender, request).boxed().await
+                anonymous::grpc(node, method, sender, request).boxed().await
             }
             (Encoding::Json, _) if is_anonymous => {
-                anonymous::json(etcd, method, sender, request).boxed().await
+                anonymous::json(node, method, sender, request).boxed().await
             }
-            (Encoding::Grpc, Handler::Unary(_)) => grpc::unary(etcd, method, sender, request).await,
+            (Encoding::Grpc, Handler::Unary(_)) => grpc::unary(node, method, sender, request).await,
             (Encoding::Grpc, Handler::Streaming(call)) => {
-                grpc::streaming(etcd, method.clone(), call, sender, request).boxed().await
+                grpc::streaming(node, method.clone(), call, sender, request).boxed().await
             }
-            (Encoding::Json, _) => gateway::serve(etcd, method, sender, request).boxed().await,
+            (Encoding::Json, _) => gateway::serve(node, method, sender, request).boxed().await,
         }
     }
 }
@@ -104,7 +104,7 @@ impl Methods {
         self,
         name: &str,
         paths: &[&str],
-        call: fn(Etcd, Caller, Q) -> R,
+        call: fn(Node, Caller, Q) -> R,
     ) -> Self
     where
         R: Future<Output = Result<A, Refusal>> + Send + 'static,
@@ -119,16 +119,16 @@ impl Methods {
         kind: Kind,
         name: &str,
         paths: &[&str],
-        call: fn(Etcd, Caller, Q) -> R,
+        call: fn(Node, Caller, Q) -> R,
     ) -> Self
     where
         R: Future<Output = Result<A, Refusal>> + Send + 'static,
     {
-        let call = move |etcd: Etcd, caller: Caller, message| {
-            let open = etcd.open.clone();
+        let call = move |node: Node, caller: Caller, message| {
+            let open = node.open.clone();
             let connection = caller.credentials().connection.clone();
             let answered = async move {
-                let answer = Framed::of(&call(etcd, caller, decode(message)?).await?);
+                let answer = Framed::of(&call(node, caller, decode(message)?).await?);
                 let bytes = answer.message().len();
                 let may_refuse = kind == Kind::Usual;
                 let charge = (may_refuse && bytes > UNCHARGED_MAX_BYTES)
@@ -146,13 +146,13 @@ impl Methods {
         self,
         name: &str,
         paths: &[&str],
-        call: impl Fn(Etcd, Caller, Q) -> R + Copy + Send + Sync + 'static,
+        call: impl Fn(Node, Caller, Q) -> R + Copy + Send + Sync + 'static,
     ) -> Self
     where
         R: Future<Output = Result<T, Refusal>> + Send + 'static,
     {
-        let call = move |etcd, caller, message| -> BoxFuture<'static, _> {
-            boxed_in_place(move || async move { Ok(call(etcd, caller, decode(message)?).await?.into()) })
+        let call = move |node, caller, message| -> BoxFuture<'static, _> {
+            boxed_in_place(move || async move { Ok(call(node, caller, decode(message)?).await?.into()) })
         };
         self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
     }
@@ -163,13 +163,13 @@ impl Methods {
         kind: Kind,
         name: &str,
         paths: &[&str],
-        call: fn(Etcd, Caller, Messages<Q>) -> R,
+        call: fn(Node, Caller, Messages<Q>) -> R,
     ) -> Self
     where
         R: Future<Output = Result<Messages<A>, Refusal>> + Send + 'static,
     {
-        let call = move |etcd, caller, requests: Messages<Bytes>| {
-            let begun = call(etcd, caller, requests.map(|message| decode(message?)).boxed());
+        let call = move |node, caller, requests: Messages<Bytes>| {
+            let begun = call(node, caller, requests.map(|message| decode(message?)).boxed());
             begun
                 .map_ok(|answers| {
                     answers.map_ok(|answer| Outgoing::Whole(answer.encode_to_vec().into())).boxed()
@@ -185,13 +185,13 @@ impl Methods {
         kind: Kind,
         name: &str,
         path: &str,
-        call: fn(Etcd, Caller, Messages<Q>) -> R,
+        call: fn(Node, Caller, Messages<Q>) -> R,
     ) -> Self
     where
         R: Future<Output = Result<Messages<Outgoing>, Refusal>> + Send + 'static,
     {
-        let call = move |etcd, caller, requests: Messages<Bytes>| {
-            call(etcd, caller, requests.map(|message| decode(message?)).boxed()).boxed()
+        let call = move |node, caller, requests: Messages<Bytes>| {
+            call(node, caller, requests.map(|message| decode(message?)).boxed()).boxed()
         };
         self.add(name, &[path], method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
     }

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use super::framing::Messages;
-use super::{Caller, ETCD_VERSION, Etcd};
+use super::{Caller, ETCD_VERSION, Node};
 use crate::auth::password;
 use crate::refusal::Refusal;
 
@@ -20,25 +20,25 @@ use crate::refusal::Refusal;
 const NAMES_MAX_COUNT: usize = 10;
 
 pub(super) async fn snapshot(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     _: Messages<SnapshotRequest>,
 ) -> Result<Messages<SnapshotResponse>, Refusal> {
-    let status = etcd.api.cluster.status();
+    let status = node.api.cluster.status();
     let origin = BackupOrigin {
         cluster_id: status.cluster_id,
         node_id: status.node_id,
-        created_ms: etcd.api.access.now_ms(),
+        created_ms: node.api.access.now_ms(),
     };
-    let root_password = match etcd.api.access.node_token() {
+    let root_password = match node.api.access.node_token() {
         Some(token) => Some(password::hash_for_etcd(token).await?.into()),
         None => None,
     };
-    let begun = etcd.service()?.kv.etcd_snapshot(Export { origin, root_password });
-    let chunks = etcd.audit(&caller).run("backup", "", begun).await?;
+    let begun = node.service()?.kv.etcd_snapshot(Export { origin, root_password });
+    let chunks = node.audit(&caller).run("backup", "", begun).await?;
     caller.credentials().connection.has_backup.store(true, Ordering::Relaxed);
-    log_differences(&etcd)?;
-    let header = etcd.header_applied()?;
+    log_differences(&node)?;
+    let header = node.header_applied()?;
     let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {
         header,
         remaining_bytes,
@@ -61,9 +61,9 @@ pub(super) async fn snapshot(
 
 /// Logs how authentication would differ in an etcd that is restored from this node's snapshot. The warnings
 /// go to the log and not to the client, because `etcdctl` prints a server's errors but no warnings.
-fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
-    let reader = etcd.service()?.replica.reader();
-    let access = &etcd.api.access;
+fn log_differences(node: &Node) -> Result<(), Refusal> {
+    let reader = node.service()?.replica.reader();
+    let access = &node.api.access;
     if access.needs_token() && !reader.auth_mark().is_enabled {
         tracing::info!(
             "an etcd that is restored from this snapshot requires the user root, with this node's token as the password. All other users can log in there too"

@@ -9,7 +9,7 @@ use aspen_model::{NodeState, ResponseHeader, Role};
 use aspen_service::maintenance::disk::monitor::quota_bytes;
 use prost::{Message, Name};
 
-use super::{Caller, ETCD_VERSION, Etcd};
+use super::{Caller, ETCD_VERSION, Node};
 use crate::refusal::Refusal;
 
 /// The storage version of the etcd that [`ETCD_VERSION`] names. It has no patch level.
@@ -48,16 +48,16 @@ impl Name for StatusResponse {
     const PACKAGE: &'static str = "etcdserverpb";
 }
 
-pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
-    let status = etcd.api.cluster.status();
-    let replica = &etcd.service()?.replica;
+pub(super) async fn status(node: Node, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
+    let status = node.api.cluster.status();
+    let replica = &node.service()?.replica;
     let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let bytes = replica.reader().last_file_bytes();
     let quota = quota_bytes(&replica.disk().status(std::time::Instant::now()), bytes);
     // Raft remembers its last leader, which may be this node, long after it has lost contact.
     let has_leader = replica.has_leader();
     Ok(StatusResponse {
-        header: etcd.header(status.revision)?,
+        header: node.header(status.revision)?,
         version: ETCD_VERSION.to_owned(),
         db_size: signed(bytes),
         db_size_in_use: signed(bytes),

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::method::run;
-use super::{Caller, Credentials, Etcd};
+use super::{Caller, Credentials, Node};
 use crate::admission::open::{CALL_BYTES, Charge, Priority};
 use crate::refusal::Refusal;
 
@@ -36,7 +36,7 @@ pub(super) struct QueueEntry {
 /// A guard that deletes a waiting client's queue key when it is dropped, if `is_due` is set. If a request
 /// ended early and left its key behind, that key would block all later waiters.
 struct KeyCleanup {
-    etcd: Etcd,
+    node: Node,
     leave: TxnRequest,
     /// The waiting client, who is the author of the deletion.
     author: Bytes,
@@ -52,18 +52,18 @@ impl Drop for KeyCleanup {
         if !self.is_due {
             return;
         }
-        let etcd = self.etcd.clone();
+        let node = self.node.clone();
         let leave =
             LoggedRequest::from(Request::new(std::mem::take(&mut self.leave))).by(self.author.clone());
         let charge = self.charge.take();
         tokio::spawn(async move {
             let _charge = charge;
-            let Ok(service) = etcd.service() else { return };
+            let Ok(service) = node.service() else { return };
             // Delete the key without a permission check, because the client may have lost its permissions
             // while it waited. Retrying is safe, because a second deletion changes nothing.
             while service.kv.write(leave.clone()).await.is_err() {
                 tokio::select! {
-                    () = etcd.api.stopping.cancelled() => return,
+                    () = node.api.stopping.cancelled() => return,
                     () = tokio::time::sleep(LEAVE_RETRY_INTERVAL) => {}
                 }
             }
@@ -86,7 +86,7 @@ fn delete_if(compare: Compare) -> TxnRequest {
     TxnRequest { compare: vec![compare], success: vec![delete.into()], failure: Vec::new() }
 }
 
-impl Etcd {
+impl Node {
     /// Adds the client's key to the queue of the lock or election `name`, and waits until that key is the
     /// oldest. A client that is already queued with the same lease keeps its place. Permissions are checked
     /// again each time the queue is read, because users and roles may change during the wait.
@@ -113,7 +113,7 @@ impl Etcd {
                 max_create_revision: entry.created,
                 ..keys_of(name).into()
             };
-            let read = |etcd: Etcd, caller, request| async move { etcd.read(&caller, request).await };
+            let read = |node: Node, caller, request| async move { node.read(&caller, request).await };
             let found = run(self, credentials, last_two, read).await?;
             let seen = found.header.map_or(0, |header| header.revision).into();
             let mut last_two = found.kvs.into_iter();
@@ -144,8 +144,8 @@ impl Etcd {
         let bytes = CALL_BYTES + 3 * key.len() + value.len();
         let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
-        let put = |etcd: Etcd, caller: Caller, request| async move {
-            etcd.put(&caller, request).await.map(|entered| (entered, caller.author()))
+        let put = |node: Node, caller: Caller, request| async move {
+            node.put(&caller, request).await.map(|entered| (entered, caller.author()))
         };
         let (entered, author) = run(&self, &credentials, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
@@ -156,7 +156,7 @@ impl Etcd {
         // A key that existed before this put may already hold the lock, so it must not be cleaned up yet.
         // `queue` enables the cleanup once it sees that an older key holds the lock.
         let is_due = entered.prev_kv.is_none();
-        let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), author, is_due, charge };
+        let cleanup = KeyCleanup { node: self, leave: delete_if(is_ours), author, is_due, charge };
         Ok((QueueEntry { key, created }, cleanup))
     }
 

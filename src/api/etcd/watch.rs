@@ -26,7 +26,7 @@ use tonic::Status;
 
 use super::framing::Messages;
 use super::outgoing::Outgoing;
-use super::{Caller, Etcd};
+use super::{Caller, Node};
 use crate::admission::new_streams::NEW_WATCH_WAIT_MS;
 use crate::admission::open::{Charge, Priority};
 use crate::auth::authenticate::Who;
@@ -65,7 +65,7 @@ type Deferred = BoxFuture<'static, Result<(WatchCreateRequest, Charge), Refusal>
 
 /// The state of one watch stream.
 struct Session {
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     requests: Messages<WatchRequest>,
     has_half_closed: bool,
@@ -96,16 +96,16 @@ struct Options {
 }
 
 pub(super) async fn watch(
-    etcd: Etcd,
+    node: Node,
     caller: Caller,
     requests: Messages<WatchRequest>,
 ) -> Result<Messages<Outgoing>, Refusal> {
     let mut checks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let session = Session {
-        changes: etcd.service()?.replica.reader().watch(),
-        conditions: etcd.conditions(),
-        etcd,
+        changes: node.service()?.replica.reader().watch(),
+        conditions: node.conditions(),
+        node,
         caller,
         requests,
         has_half_closed: false,
@@ -201,12 +201,12 @@ impl Session {
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
         self.check_permissions()?;
         if let Some(cancel_reason) = self.refusal(&create, &range) {
-            self.send(refused_creation(self.etcd.header_now()?, cancel_reason));
+            self.send(refused_creation(self.node.header_now()?, cancel_reason));
             return Ok(());
         }
         let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
         let connection = &self.caller.credentials().connection;
-        let charge = charge.or_else(|| self.etcd.open.try_charge_for(connection, Priority::Stream, bytes));
+        let charge = charge.or_else(|| self.node.open.try_charge_for(connection, Priority::Stream, bytes));
         let Some(charge) = charge else {
             self.deferred = Some(self.defer(create, bytes));
             return Ok(());
@@ -216,7 +216,7 @@ impl Session {
         // This node may have forwarded a reply from the leader to a client before applying that reply's
         // revision itself. The client has then seen that revision, so a watch without a start revision must
         // begin after it.
-        let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
+        let from = from.or(self.node.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
         let watched = Watched {
@@ -232,9 +232,9 @@ impl Session {
         let newest = self.changes.add(watch_id, watched, from);
         // A client that reconnects before its first event resumes from this header's revision. So the header
         // must not be older than the revision that the client has already reached.
-        let header = self.etcd.header(newest.max(reached))?;
+        let header = self.node.header(newest.max(reached))?;
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
-        let oldest = self.etcd.service()?.replica.reader().compacted_revision();
+        let oldest = self.node.service()?.replica.reader().compacted_revision();
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
     }
 
@@ -242,10 +242,10 @@ impl Session {
     /// then resumes its watches on any member. Cancelling only this watch would make the client give it up,
     /// even if it was resuming it.
     fn defer(&self, create: WatchCreateRequest, bytes: usize) -> Deferred {
-        let etcd = self.etcd.clone();
+        let node = self.node.clone();
         let connection = self.caller.credentials().connection.clone();
         let charged = async move {
-            let charge = etcd.await_stream_charge(&connection, bytes, NEW_WATCH_WAIT_MS).await?;
+            let charge = node.await_stream_charge(&connection, bytes, NEW_WATCH_WAIT_MS).await?;
             Ok::<_, Refusal>((create, charge))
         };
         charged.boxed()
@@ -253,7 +253,7 @@ impl Session {
 
     /// Returns the reason why this watch must be refused, or `None` if it can be created.
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
-        let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
+        let reason = if let Err(denied) = self.node.ensure_may_read(&self.caller, range) {
             self.caller.trace().count_denial(&denied);
             cancel_reason(denied)
         } else if create.start_revision < 0 {
@@ -287,7 +287,7 @@ impl Session {
     /// revision. The result is not capped if the leader does not answer, or has failed to answer this stream
     /// in the last `CATCH_UP_RETRY_MS`.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
-        let service = self.etcd.service()?;
+        let service = self.node.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
         let retry = Duration::from_millis(CATCH_UP_RETRY_MS);
         if before
@@ -313,7 +313,7 @@ impl Session {
         if self.watches.remove(&response.watch_id).is_some() {
             self.idle_counts.remove(&response.watch_id);
             self.changes.remove(response.watch_id);
-            self.send(WatchResponse { header: self.etcd.header_now()?, canceled: true, ..response });
+            self.send(WatchResponse { header: self.node.header_now()?, canceled: true, ..response });
         }
         Ok(())
     }
@@ -348,7 +348,7 @@ impl Session {
     /// which postpones its next progress notification.
     fn head(&mut self, watch_id: i64, revision: Revision) -> Result<WatchResponse, Refusal> {
         self.idle_counts.entry(watch_id).and_modify(|count| *count = 0);
-        Ok(WatchResponse { header: self.etcd.header(revision)?, watch_id, ..Default::default() })
+        Ok(WatchResponse { header: self.node.header(revision)?, watch_id, ..Default::default() })
     }
 
     fn send_changes(&mut self, watch_id: i64, events: Vec<Event>, up_to: Revision) -> Result<(), Refusal> {
@@ -413,7 +413,7 @@ impl Session {
         // also check whether it has a leader now.
         if self.caller.credentials().needs_leader
             && self.conditions.latest().leaderless_count >= LEADERLESS_MAX_COUNT
-            && !self.etcd.service()?.replica.has_leader()
+            && !self.node.service()?.replica.has_leader()
         {
             return Err(Status::unavailable("etcdserver: no leader").into());
         }
@@ -438,10 +438,10 @@ impl Session {
     /// Ends the whole stream instead if the client is revoked, or if it must now log in, because a stream
     /// cannot change its token.
     fn check_permissions(&mut self) -> Result<(), Refusal> {
-        if self.etcd.ensure_current(&self.caller).is_ok() {
+        if self.node.ensure_current(&self.caller).is_ok() {
             return Ok(());
         }
-        let current = self.etcd.caller(self.caller.credentials())?;
+        let current = self.node.caller(self.caller.credentials())?;
         match (&self.caller.who, &current.who) {
             // Authentication was turned on. The status `UNAVAILABLE` makes etcd's clients log in and resume
             // their watches.
@@ -453,7 +453,7 @@ impl Session {
             (_, Who::Nobody(AuthError::NotAdmitted)) => return Err(AuthError::NotAdmitted.into()),
             _ => self.caller = current,
         }
-        let is_denied = |options: &Options| self.etcd.ensure_may_read(&self.caller, &options.range).is_err();
+        let is_denied = |options: &Options| self.node.ensure_may_read(&self.caller, &options.range).is_err();
         let denied: BTreeSet<i64> =
             self.watches.iter().filter(|(_, options)| is_denied(options)).map(|(id, _)| *id).collect();
         self.changes.remove_all(&denied);

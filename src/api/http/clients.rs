@@ -17,14 +17,14 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 
 use super::extract::PathParam;
-use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::{Audit, describe};
 use crate::auth::authenticate::{Caller, Credentials};
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
-use crate::etcd::{Etcd, run};
+use crate::etcd::run;
 use crate::refusal::Refusal;
+use crate::{Node, Shared};
 use aspen_access::{CLIENT_TOKEN_PREFIX, generate_client_token, hash_client_token};
 
 /// Default lifetime of the ticket with which a new client registers its public key. It is long enough to
@@ -125,7 +125,7 @@ pub(crate) async fn rotate(
     logged.request.session =
         session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
     let rotation = async {
-        match run(&Etcd(shared.clone()), &sender, logged, write_rotation).boxed().await {
+        match run(&Node(shared.clone()), &sender, logged, write_rotation).boxed().await {
             // A sender that has replaced its own token is refused if this member repeats the write.
             Err(Refusal::Kv(KvError::Auth(AuthError::NotAdmitted)))
                 if shared
@@ -145,9 +145,9 @@ pub(crate) async fn rotate(
 
 /// Logs a rotation. It is refused if the sender's own permissions end before it is applied, so that the
 /// holder of a stolen token cannot slip in a rotation after the one that ends that token.
-async fn write_rotation(etcd: Etcd, caller: Caller, logged: LoggedRequest) -> Result<(), Refusal> {
-    let caller = etcd.authorize(Policy::OPERATION, caller.credentials()).await?;
-    match etcd.api.kv.write(caller.stamp(logged)).await?.reply.outcome {
+async fn write_rotation(node: Node, caller: Caller, logged: LoggedRequest) -> Result<(), Refusal> {
+    let caller = node.authorize(Policy::OPERATION, caller.credentials()).await?;
+    match node.api.kv.write(caller.stamp(logged)).await?.reply.outcome {
         Some(Outcome::Auth(_)) => Ok(()),
         _ => {
             let reason = "another write has used that session and sequence".to_owned();

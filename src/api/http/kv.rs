@@ -13,14 +13,14 @@ use axum::response::Response;
 use prost::Message;
 use serde::Serialize;
 
-use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::admission::output;
 use crate::admission::write_window::write_in_turn;
 use crate::auth::authenticate::{Caller, Credentials};
 use crate::error::ApiError;
-use crate::etcd::{Etcd, run};
+use crate::etcd::run;
 use crate::refusal::Refusal;
+use crate::{Node, Shared};
 
 /// Runs one write.
 pub(crate) async fn write(
@@ -43,32 +43,32 @@ async fn run_write(
     let (encoding, previous) = (form.encoding, form.previous);
     let request = form.into_request()?;
     let only_reads = matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
-    let write = move |etcd: Etcd, caller: Caller, mut request: Request| async move {
-        etcd.ensure_allowed(&caller, &request).await?;
+    let write = move |node: Node, caller: Caller, mut request: Request| async move {
+        node.ensure_allowed(&caller, &request).await?;
         // Remove the session from the request if the client may not write. A session only ensures that a
         // retried write takes effect once, so such a client needs none. Storing its session could evict the
         // session of a writer.
-        request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
+        request.session.take_if(|_| node.ensure_writer(&caller).is_err());
         let is_read = request.session.is_none() && only_reads;
-        let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
+        let timer = if is_read { node.api.load.gets.begin() } else { node.api.load.puts.begin() };
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
-        let kv = etcd.api.kv.clone();
+        let kv = node.api.kv.clone();
         let sender = caller.credentials();
         let write = |logged| async move { kv.write(logged).await };
-        let written = match timer.end(write_in_turn(&etcd.0, sender, caller.stamp(request), write).await) {
-            Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
+        let written = match timer.end(write_in_turn(&node.0, sender, caller.stamp(request), write).await) {
+            Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&node)).await?,
             written => written?,
         };
         // Permissions may have changed since they were checked. A write detects such a change when its log
         // entry is applied. A read-only transaction may bypass the log, so check for a change here.
         if is_read {
-            etcd.ensure_current(&caller)?;
+            node.ensure_current(&caller)?;
         }
         let readable =
-            if written.reply.replayed { etcd.ensure_may_replay(&caller, &written.reply) } else { Ok(()) };
+            if written.reply.replayed { node.ensure_may_replay(&caller, &written.reply) } else { Ok(()) };
         Ok((written, readable))
     };
-    let (WriteReply { reply, share }, readable) = run(&Etcd(shared), &sender, request, write).await?;
+    let (WriteReply { reply, share }, readable) = run(&Node(shared), &sender, request, write).await?;
     // From here on, every error must say that the write was applied. Otherwise the client would take it for a
     // refusal.
     let write = if reply.replayed { "an earlier write with this session and sequence" } else { "the write" };

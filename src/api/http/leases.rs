@@ -12,11 +12,11 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 
 use super::extract::{PathParam, QueryParams};
-use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
-use crate::etcd::{Etcd, lease, run};
+use crate::etcd::{lease, run};
+use crate::{Node, Shared};
 
 fn lease_id(PathParam(id): PathParam) -> Result<i64, ApiError> {
     let unknown = |_| ApiError::Kv(KvError::LeaseNotFound);
@@ -30,7 +30,7 @@ pub(crate) async fn grant(
 ) -> Result<Json<LeaseForm>, ApiError> {
     let GrantForm { ttl_s, lease } = body.value;
     let request = LeaseGrantRequest { ttl: signed(ttl_s), id: lease.unwrap_or(0).cast_signed() };
-    let granted = run(&Etcd(shared), &sender, request, lease::grant).await?;
+    let granted = run(&Node(shared), &sender, request, lease::grant).await?;
     Ok(Json(LeaseForm { lease: granted.id.cast_unsigned(), ttl_s: granted.ttl.cast_unsigned() }))
 }
 
@@ -38,7 +38,7 @@ pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
 ) -> Result<Json<LeasesForm>, ApiError> {
-    let mut leases = Etcd(shared).list_leases(&sender).await?;
+    let mut leases = Node(shared).list_leases(&sender).await?;
     // Sort by ID. That order does not change when leases are renewed, so the console can show the list in
     // pages.
     leases.sort_unstable();
@@ -97,7 +97,7 @@ pub(crate) async fn revoke(
     id: PathParam,
 ) -> Result<Json<WriteReplyForm>, ApiError> {
     let revoke =
-        |etcd: Etcd, caller, id| async move { etcd.revoke(&caller, LeaseRevokeRequest { id }).await };
-    let reply = run(&Etcd(shared), &sender, lease_id(id)?, revoke).await?;
+        |node: Node, caller, id| async move { node.revoke(&caller, LeaseRevokeRequest { id }).await };
+    let reply = run(&Node(shared), &sender, lease_id(id)?, revoke).await?;
     Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
 }
