@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
+use aspen_store::mutex::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Where a connection comes from. Connections with the same `Source` count against the same per-source limit.
@@ -112,10 +113,6 @@ impl Drop for Slot {
             taken.remove(&self.source);
         }
     }
-}
-
-fn lock(taken: &Taken) -> MutexGuard<'_, HashMap<Source, usize>> {
-    taken.lock().expect("no code panics while it holds this lock")
 }
 
 /// Pause after a failed `accept`. Such a failure usually means a lack of file descriptors or memory, so an

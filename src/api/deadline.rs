@@ -5,10 +5,11 @@
 //! stalls, the queue itself fails its waiting requests, with an error that names the queue.
 
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
+use aspen_store::mutex::lock;
 use tokio::task::coop;
 use tokio::time::Instant;
 
@@ -42,9 +43,9 @@ impl Deadline {
     /// after each such wait.
     async fn expiry(&self, timeout: Duration) {
         loop {
-            let began = *self.lock();
+            let began = *lock(&self.0);
             tokio::time::sleep_until(began.unwrap_or_else(Instant::now) + timeout).await;
-            if began.is_some() && *self.lock() == began {
+            if began.is_some() && *lock(&self.0) == began {
                 return;
             }
         }
@@ -55,17 +56,13 @@ impl Deadline {
         if let Poll::Ready(output) = futures::poll!(&mut wait) {
             return output;
         }
-        *self.lock() = None;
+        *lock(&self.0) = None;
         let _suspension = Suspension(self);
         wait.await
     }
 
     pub(crate) fn restart(&self) {
-        *self.lock() = Some(Instant::now());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        *lock(&self.0) = Some(Instant::now());
     }
 }
 

@@ -19,6 +19,7 @@ use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError
 use aspen_raft::forward::{ForwardError, ForwardRequest};
 use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
+use aspen_store::mutex::lock;
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use futures::FutureExt;
@@ -304,7 +305,7 @@ impl Actor for ControlActor {
                 state.spawn(reply, async move {
                     let answer = handler.operate(AgentRequest::Report).await;
                     let text = serde_json::to_string(&answer).expect("payloads are JSON");
-                    let mut reports = reports.lock().expect("no code panics while it holds this lock");
+                    let mut reports = lock(&reports);
                     reports.encode(text, known.ok().flatten())
                 });
             }

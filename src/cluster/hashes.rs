@@ -4,12 +4,13 @@
 pub mod chunk;
 pub mod differences;
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_model::status::Finding;
 use aspen_model::{ClusterStatus, Member};
+use aspen_store::mutex::lock;
 use aspen_store::state::StateReader;
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +57,7 @@ impl Hashes {
             }
             HashCall::Note(outcome) => {
                 let before = self.findings(&status.members);
-                self.lock().note(outcome, &names(&status.members));
+                lock(&self.differences).note(outcome, &names(&status.members));
                 for Finding { message, action, .. } in
                     self.findings(&status.members).iter().filter(|it| !before.contains(it))
                 {
@@ -75,11 +76,7 @@ impl Hashes {
 
     /// Returns diagnostic findings about those of `members` whose keys or values are known to differ.
     pub(crate) fn findings(&self, members: &[Member]) -> Vec<Finding> {
-        self.lock().findings(&names(members))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Differences> {
-        self.differences.lock().expect("no code panics while it holds this lock")
+        lock(&self.differences).findings(&names(members))
     }
 }
 

@@ -4,12 +4,13 @@
 //! A status request can thus report a dead member at once, without calling it and waiting for a timeout.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_model::clock::now_ms;
 use aspen_service::doctor::Occupant;
+use aspen_store::mutex::lock;
 use aspen_transport::DialFailure;
 use iroh::endpoint::Connection;
 
@@ -48,14 +49,14 @@ impl Default for Reachability {
 impl Reachability {
     /// The open connection with a member.
     pub fn connection(&self, peer: NodeId) -> Option<Connection> {
-        let open = self.lock().get(&peer)?.connection.clone();
+        let open = lock(&self.members).get(&peer)?.connection.clone();
         open.filter(|connection| connection.close_reason().is_none())
     }
 
     /// Records a new connection to `peer`. It replaces any older connection, even one that still appears to
     /// be open.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
-        let mut members = self.lock();
+        let mut members = lock(&self.members);
         // Drop the closed connections of all members, because they still hold their buffers.
         for member in members.values_mut() {
             if member.connection.take_if(|older| older.close_reason().is_some()).is_some() {
@@ -86,22 +87,22 @@ impl Reachability {
     /// Returns the last full report that `peer` has sent. The member sends its next reports as edits to this
     /// one.
     pub fn report_base(&self, peer: NodeId) -> Option<Base> {
-        self.lock().get(&peer)?.report_base.clone()
+        lock(&self.members).get(&peer)?.report_base.clone()
     }
 
     pub fn set_report_base(&self, peer: NodeId, base: Option<Base>) {
-        self.lock().entry(peer).or_default().report_base = base;
+        lock(&self.members).entry(peer).or_default().report_base = base;
     }
 
     pub fn note_answer(&self, peer: NodeId) {
-        self.lock().entry(peer).or_default().lost = None;
+        lock(&self.members).entry(peer).or_default().lost = None;
     }
 
     /// Records that a member did not answer. If it is already marked as lost, the time of the first failure
     /// is kept.
     pub fn note_lost(&self, peer: NodeId, since_ms: u64, failure: impl Into<DialFailure>) {
         let DialFailure { reason, occupant } = failure.into();
-        let mut members = self.lock();
+        let mut members = lock(&self.members);
         let lost = &mut members.entry(peer).or_default().lost;
         let since_ms = lost.as_ref().map_or(since_ms, |before| before.since_ms);
         *lost = Some(Lost { since_ms, reason, occupant });
@@ -115,19 +116,15 @@ impl Reachability {
             reason: "there has been no connection to it yet".to_owned(),
             occupant: None,
         };
-        self.lock().get(&peer).and_then(|member| member.lost.clone()).unwrap_or_else(never)
+        lock(&self.members).get(&peer).and_then(|member| member.lost.clone()).unwrap_or_else(never)
     }
 
     /// Forgets the nodes that are no longer members. A node with an open connection stays, because it may
     /// have joined just now.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         let is_open = |connection: &Connection| connection.close_reason().is_none();
-        self.lock()
+        lock(&self.members)
             .retain(|peer, member| is_member(*peer) || member.connection.as_ref().is_some_and(is_open));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
-        self.members.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -153,6 +150,6 @@ mod tests {
             members.note_lost(NodeId(peer), 10, "down".to_owned());
         }
         members.retain(|peer| peer != NodeId(2));
-        assert_eq!(members.lock().keys().copied().collect::<Vec<_>>(), [NodeId(3)]);
+        assert_eq!(lock(&members.members).keys().copied().collect::<Vec<_>>(), [NodeId(3)]);
     }
 }

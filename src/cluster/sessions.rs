@@ -5,9 +5,10 @@
 //! other end claims. A session without such a label is killed before it is authenticated.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 use ractor::ActorCell;
 use ractor_cluster::NodeEventSubscription;
 use ractor_cluster::node::NodeServerSessionInformation;
@@ -56,7 +57,7 @@ impl Sessions {
     /// Adds a table entry with a unique label for a new session with `peer`, and returns the session's
     /// handle. Call this before attaching the session's stream to the node server.
     pub(crate) fn announce(&self, peer: NodeId) -> Session {
-        let mut table = self.lock();
+        let mut table = lock(&self.0);
         table.labels += 1;
         let label = format!("node {peer}, session {}", table.labels);
         let (stage, stage_seen) = watch::channel(Stage::Opening);
@@ -69,7 +70,7 @@ impl Sessions {
     /// Ends the sessions with a node, and waits until the node server has forgotten them.
     pub(crate) async fn end_all_with(&self, peer: NodeId) {
         let stages: Vec<_> = {
-            let mut table = self.lock();
+            let mut table = lock(&self.0);
             // Remove the entries of this peer's sessions that the node server has not opened yet. When such a
             // session opens, it has no entry, and so is killed.
             table.by_label.retain(|_, entry| entry.peer != peer || entry.actor.is_some());
@@ -84,15 +85,11 @@ impl Sessions {
     /// Returns the actor that runs the ready session with `peer`, if there is such a session, and the name of
     /// the peer's control actor.
     pub(crate) fn with(&self, peer: NodeId) -> Option<(ActorCell, ActorName)> {
-        let table = self.lock();
+        let table = lock(&self.0);
         let is_ready = |entry: &&Entry| entry.peer == peer && *entry.stage.borrow() == Stage::Ready;
         let ready = table.by_label.values().filter(is_ready);
         let actors = ready.filter_map(|entry| Some((entry.actor.clone()?, entry.control.clone())));
         actors.max_by_key(|(session, _)| session.get_id())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -122,7 +119,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let mut table = self.sessions.lock();
+        let mut table = lock(&self.sessions.0);
         match table.by_label.get(&self.label).and_then(|entry| entry.actor.as_ref()) {
             // Only stop the actor here. The session's table entry is removed later, when the node server
             // reports that the session has ended.
@@ -144,7 +141,7 @@ impl Subscription {
     /// Applies `update` to the table entry of `session`. If the session has no entry, it did not come from a
     /// registered stream, and is killed.
     fn update(&self, session: &NodeServerSessionInformation, update: impl FnOnce(&mut Entry)) {
-        match self.sessions.lock().by_label.get_mut(&session.peer_addr) {
+        match lock(&self.sessions.0).by_label.get_mut(&session.peer_addr) {
             Some(entry) => update(entry),
             None => {
                 // Use `kill`, because `stop` would let the session finish the message that it is handling.
@@ -184,7 +181,7 @@ impl NodeEventSubscription for Subscription {
     }
 
     fn node_session_disconnected(&self, session: NodeServerSessionInformation) {
-        if let Some(entry) = self.sessions.lock().by_label.remove(&session.peer_addr) {
+        if let Some(entry) = lock(&self.sessions.0).by_label.remove(&session.peer_addr) {
             entry.stage.send_replace(Stage::Ended);
         }
     }
@@ -192,7 +189,7 @@ impl NodeEventSubscription for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        for (_, entry) in self.sessions.lock().by_label.drain() {
+        for (_, entry) in lock(&self.sessions.0).by_label.drain() {
             entry.stage.send_replace(Stage::Ended);
         }
     }

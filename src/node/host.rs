@@ -15,6 +15,7 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use aspen_model::{Activity, RestartTurn};
 use aspen_service::doctor::{BehindNat, Setup};
+use aspen_store::mutex::lock;
 use aspen_transport::network::interfaces;
 use async_trait::async_trait;
 use serde::Serialize;
@@ -68,7 +69,7 @@ pub(super) struct DataFile {
 #[async_trait]
 impl Host for ProcessHost {
     fn leader_priority(&self) -> u32 {
-        self.settings.lock().expect("no code panics while it holds this lock").config.leader_priority
+        lock(&self.settings).config.leader_priority
     }
 
     fn is_stopping(&self) -> bool {
@@ -111,7 +112,7 @@ impl Host for ProcessHost {
     }
 
     fn settings(&self) -> String {
-        let settings = self.settings.lock().expect("no code panics while it holds this lock").render();
+        let settings = lock(&self.settings).render();
         printable::without_passwords(&settings)
     }
 

@@ -13,8 +13,9 @@ use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
+use aspen_store::mutex::lock;
 use serde::Deserialize;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata, Subscriber};
@@ -114,7 +115,7 @@ impl LogControl {
 
     /// Returns the active log filter.
     pub fn filter(&self) -> String {
-        self.filters().in_force.clone()
+        lock(&self.filters).in_force.clone()
     }
 
     /// Switches to another filter, or back to the configured one if none is given. Returns the new filter and
@@ -123,7 +124,7 @@ impl LogControl {
     /// # Errors
     /// [`TelemetryError::Filter`] if the filter is invalid. The previous one then stays in force.
     pub fn set_filter(&self, filter: Option<&str>) -> Result<(String, String), TelemetryError> {
-        let mut filters = self.filters();
+        let mut filters = lock(&self.filters);
         let filter = filter.unwrap_or(&filters.configured).to_owned();
         self.handle.as_ref().ok_or(TelemetryError::OwnedByProgram)?.reload(filter_of(&filter)?)?;
         let before = std::mem::replace(&mut filters.in_force, filter.clone());
@@ -138,7 +139,7 @@ impl LogControl {
     /// [`TelemetryError::Filter`] if the filter is invalid. The previous one then stays active.
     pub fn configure(&self, filter: &str) -> Result<String, TelemetryError> {
         let (_, before) = self.set_filter(Some(filter))?;
-        filter.clone_into(&mut self.filters().configured);
+        filter.clone_into(&mut lock(&self.filters).configured);
         Ok(before)
     }
 
@@ -156,10 +157,6 @@ impl LogControl {
     /// [`TelemetryError::OwnedByProgram`] for an embedded node.
     pub fn problems(&self) -> Result<&RecentProblems, TelemetryError> {
         self.handle.as_ref().map(|_| &self.problems).ok_or(TelemetryError::OwnedByProgram)
-    }
-
-    fn filters(&self) -> MutexGuard<'_, Filters> {
-        self.filters.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -23,6 +23,7 @@ use aspen_service::members::RaftCluster;
 use aspen_service::members::applicant::WAITS_TO_JOIN;
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 use aspen_store::metadata::Metadata;
+use aspen_store::mutex::lock;
 use aspen_transport::Dialer;
 use aspen_transport::ticket::join::JoinTicket;
 use tokio::sync::{Notify, watch};
@@ -208,8 +209,7 @@ impl Reload {
         }
         let is_refused = *self.source.unapplied.borrow() == Some(REFUSED);
         replica.findings.set(RELOAD_REFUSED, Vec::from_iter(is_refused.then(|| findings::refused(&node))));
-        let later =
-            self.awaiting_restart(&self.in_force.lock().expect("no code panics while it holds this lock"));
+        let later = self.awaiting_restart(&lock(&self.in_force));
         replica.findings.set("restart_needed", Vec::from_iter(findings::restart_needed(&node, &later)));
     }
 
@@ -241,7 +241,7 @@ impl Reload {
         for change in self.access.reload(access)? {
             self.service.audit.note("settings", "reload", &change);
         }
-        let mut in_force = self.in_force.lock().expect("no code panics while it holds this lock");
+        let mut in_force = lock(&self.in_force);
         let changed = loaded.differing(&in_force);
         if changed.contains(&"log_filter") {
             let filter = &loaded.config.log_filter;

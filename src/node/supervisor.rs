@@ -18,6 +18,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use aspen_store::mutex::lock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
@@ -65,7 +66,7 @@ impl Task {
             restarts_max: 0,
             restarts: VecDeque::new(),
             start: Arc::new(move || {
-                let run = once.lock().expect("no code panics while it holds this lock").take();
+                let run = lock(&once).take();
                 run.expect("a vital part is started once")
             }),
         }

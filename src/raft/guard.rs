@@ -42,6 +42,7 @@ use aspen_store::integrity::log_lineage::{LogLineage, Position};
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::proofs::{Proof, Proofs};
 use aspen_store::metadata::rollback::{DurablePosition, Process};
+use aspen_store::mutex::lock;
 use aspen_store::runtime;
 use aspen_store::state::StateReader;
 use aspen_store::types::LogId;
@@ -524,10 +525,6 @@ impl Guard {
     fn lock(&self) -> MutexGuard<'_, Participation> {
         lock(&self.machine)
     }
-}
-
-fn lock(machine: &Mutex<Participation>) -> MutexGuard<'_, Participation> {
-    machine.lock().expect("no code panics while it holds this lock")
 }
 
 fn process(GuardParts { metadata, storage, boot, supports, .. }: &GuardParts) -> Process {

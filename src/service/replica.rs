@@ -21,6 +21,7 @@ use aspen_raft::consensus::observe::{self, Route};
 use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::peers::Peers;
+use aspen_store::mutex::lock;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
@@ -397,7 +398,7 @@ impl Replica {
     /// The leader raises the cluster version only `raft.version_raised_after_ms` after the last restart.
     /// Followers call this too, so that a new leader need not begin that wait again.
     pub(crate) fn observe_starts(&self) -> Duration {
-        let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
+        let mut seen = lock(&self.starts);
         let now = tokio::time::Instant::now();
         let start = |(node_id, known): (NodeId, Option<Admitted>)| {
             let starts = known?.starts;

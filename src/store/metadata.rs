@@ -40,6 +40,7 @@ use crate::files::corruption::Kind;
 use crate::files::db::{self, OpenDatabaseError, guarded};
 use crate::files::disk::{Disk, METADATA_FILE, RealDisk};
 use crate::files::format::record;
+use crate::mutex::lock;
 
 /// The page cache size for the metadata database. It is small, because that database has only a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
@@ -627,7 +628,7 @@ impl Metadata {
     }
 
     fn lock(&self) -> MutexGuard<'_, Changing> {
-        self.0.changing.lock().expect("no code panics while it holds this lock")
+        lock(&self.0.changing)
     }
 }
 

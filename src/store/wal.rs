@@ -69,6 +69,7 @@ use crate::files::corruption::CorruptionAlarm;
 use crate::files::disk::{Disk, RealDisk};
 use crate::files::durability::watermarks::Watermarks;
 use crate::memory::MemorySizes;
+use crate::mutex::lock;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
@@ -247,7 +248,7 @@ impl DiskLog {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no code panics while it holds this lock")
+        lock(&self.state)
     }
 }
 

@@ -21,6 +21,7 @@ use aspen_model::{AuthError, KvError, limits};
 use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
 use aspen_service::Services;
 use aspen_service::routing::abandoned::finish_abandoned;
+use aspen_store::mutex::lock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use prost::Message;
@@ -85,7 +86,7 @@ impl Window {
     }
 
     fn adjust(&self, change: impl FnOnce(&mut Sizing)) {
-        let mut sizing = self.sizing.lock().expect("no code panics while it holds this lock");
+        let mut sizing = lock(&self.sizing);
         let before = sizing.window_bytes;
         change(&mut sizing);
         if sizing.window_bytes != before {

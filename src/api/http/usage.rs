@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aspen_model::json::{DuForm, KeyName, TopForm, TopReplyForm};
 use aspen_model::{KeyRange, KvError, NodeId, ReplyShare, limits};
+use aspen_store::mutex::lock;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
@@ -59,7 +60,7 @@ impl Default for Turns {
 
 impl Turns {
     fn running(&self) -> MutexGuard<'_, Vec<(TopForm, Counts)>> {
-        let mut running = self.running.lock().expect("no code panics while it holds this lock");
+        let mut running = lock(&self.running);
         running.retain(|(_, counts)| counts.peek().is_none());
         running
     }

@@ -5,11 +5,12 @@
 //! `HISTORY_MS`. This holds even if the system clock is changed.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::{Activity, ActivitySample};
+use aspen_store::mutex::lock;
 
 use super::meter::{Meter, Tally};
 use crate::traffic::Traffic;
@@ -46,7 +47,7 @@ impl Default for Load {
 impl Load {
     /// Returns the load samples of the last ten minutes, the oldest first.
     pub fn activity(&self) -> Activity {
-        Activity { interval_ms: SAMPLE_INTERVAL_MS, samples: self.samples().iter().copied().collect() }
+        Activity { interval_ms: SAMPLE_INTERVAL_MS, samples: lock(&self.samples).iter().copied().collect() }
     }
 
     /// Waits for the end of the current sample interval, and stores a sample of the load since the time
@@ -61,13 +62,9 @@ impl Load {
     }
 
     fn keep(&self, new: ActivitySample) {
-        let mut samples = self.samples();
+        let mut samples = lock(&self.samples);
         samples.retain(|old| old.at_ms < new.at_ms && new.at_ms - old.at_ms < HISTORY_MS);
         samples.push_back(new);
-    }
-
-    fn samples(&self) -> MutexGuard<'_, VecDeque<ActivitySample>> {
-        self.samples.lock().expect("no code panics while it holds this lock")
     }
 }
 

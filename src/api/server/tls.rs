@@ -14,11 +14,12 @@ mod usability;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_client::tls::{CaFile, TlsFileError, identity, provider, read_certificates, read_key};
 use aspen_model::status::Finding;
+use aspen_store::mutex::lock;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
@@ -134,7 +135,7 @@ impl Tls {
     /// Returns the certificates that have expired, or are about to. Those from the node's TLS files come
     /// first, then those of connected clients. Each group is sorted by expiry.
     pub fn expiring(&self) -> Vec<Expiry> {
-        let mut clients = self.clients().expiries();
+        let mut clients = lock(&self.0.clients).expiries();
         clients.sort_by_key(|expiry| expiry.at);
         let in_force = self.0.in_force.borrow();
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
@@ -196,15 +197,11 @@ impl Tls {
         if let Some(at_s) = self.0.in_force.borrow().expiries.iter().map(|expiry| expiry.due_at_s).min() {
             metrics::gauge!("aspen_tls_certificate_warning_timestamp_seconds").set(at_s as f64);
         }
-        let mut clients = self.clients();
+        let mut clients = lock(&self.0.clients);
         for (name, at_s) in clients.sample(Instant::now()) {
             metrics::gauge!("aspen_tls_client_certificate_expiry_timestamp_seconds", "client" => name.clone())
                 .set(*at_s as f64);
         }
-    }
-
-    fn clients(&self) -> MutexGuard<'_, ExpiringClients> {
-        self.0.clients.lock().expect("no code panics while it holds this lock")
     }
 
     fn refresh(&self) -> Result<(), TlsProblem> {
@@ -284,7 +281,7 @@ impl Tls {
             .filter_map(|shown| Summary::of(shown).ok())
             .filter(|shown| shown.validity.is_valid());
         if let Some(first) = valid.min_by_key(|shown| shown.validity.not_after) {
-            self.clients().note(&quotable(name), &first, Instant::now());
+            lock(&self.0.clients).note(&quotable(name), &first, Instant::now());
         }
         Ok(())
     }

@@ -9,11 +9,12 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use aspen_client::printable;
 use aspen_model::clock::now_ms;
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
+use aspen_store::mutex::lock;
 use serde::Serialize;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -40,11 +41,7 @@ pub struct RecentProblems(Arc<Mutex<VecDeque<Problem>>>);
 impl RecentProblems {
     /// Returns the stored warnings and errors, oldest first.
     pub fn all(&self) -> Vec<Problem> {
-        self.lock().iter().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Problem>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        lock(&self.0).iter().cloned().collect()
     }
 }
 
@@ -59,7 +56,7 @@ impl<S: Subscriber> Layer<S> for RecentProblems {
         let at_ms = now_ms();
         let level = if level == Level::ERROR { "error" } else { "warn" };
         let target = event.metadata().target().to_owned();
-        let mut problems = self.lock();
+        let mut problems = lock(&self.0);
         if problems.len() == RECENT_PROBLEMS_MAX_COUNT {
             problems.pop_front();
         }

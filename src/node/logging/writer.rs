@@ -10,6 +10,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use aspen_store::mutex::lock;
+
 /// The total time per second that logging callers may spend blocked, waiting for their lines to be written.
 /// It is far below an election timeout.
 const WAIT_PER_SECOND: Duration = Duration::from_millis(200);
@@ -103,7 +105,7 @@ impl Writer {
     }
 
     fn waited(&self) -> MutexGuard<'_, Waited> {
-        let mut waited = self.waited.lock().expect("no code panics while it holds this lock");
+        let mut waited = lock(&self.waited);
         if waited.since.elapsed() >= Duration::from_secs(1) {
             *waited = Waited { since: Instant::now(), time: Duration::ZERO };
         }

@@ -23,6 +23,7 @@ use aspen_model::status::Status;
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
+use aspen_store::mutex::lock;
 use sd_notify::NotifyState;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -61,7 +62,7 @@ pub(crate) fn runtime_directory() -> Option<PathBuf> {
 
 /// Returns the status line that was last sent to systemd.
 pub(crate) fn last_status() -> Option<String> {
-    LAST_STATUS.lock().expect("no code panics while it holds this lock").clone()
+    lock(&LAST_STATUS).clone()
 }
 
 /// Shows `progress` in `systemctl status` during a slow startup, and extends the unit's start timeout.
@@ -222,8 +223,7 @@ fn notify(state: &[NotifyState<'_>]) {
     }
     for field in state {
         if let NotifyState::Status(status) = field {
-            *LAST_STATUS.lock().expect("no code panics while it holds this lock") =
-                Some(printable::message(status));
+            *lock(&LAST_STATUS) = Some(printable::message(status));
         }
     }
     if let Err(error) = notify_socket::send(state) {

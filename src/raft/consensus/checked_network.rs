@@ -11,12 +11,13 @@
 //! - writes a snapshot file when a member needs one
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo};
 use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
+use aspen_store::mutex::lock;
 use aspen_store::state::StateReader;
 use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::future::{BoxFuture, Shared};
@@ -163,12 +164,6 @@ pub(crate) struct CheckedClient<C> {
 #[derive(Default)]
 struct Unanswered(Mutex<VecDeque<Sent>>);
 
-impl Unanswered {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sent>> {
-        self.0.lock().expect("no code panics while it holds this lock")
-    }
-}
-
 type RpcError = RPCError<TypeConfig>;
 type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
@@ -199,7 +194,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClie
                 self.check.note_matched(first.prev_log_id);
             }
             let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
-                sent.lock().push_back(Sent::now(request));
+                lock(&sent.0).push_back(Sent::now(request));
             });
             let answers = self.client.stream_append(requests, option).await?;
             let target = self.target;
@@ -207,7 +202,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClie
             let check = &mut self.check;
             let timed = answers.map(move |answer| {
                 let reply = answer?;
-                let sent = unanswered.lock().pop_front();
+                let sent = lock(&unanswered.0).pop_front();
                 let sent = sent.ok_or_else(|| check.reject(BadReply::Mismatch))?;
                 check.append(&sent, &reply).map_err(|reply| check.reject(reply))?;
                 if !matches!(reply, Err(AppendError::HigherVote(_))) {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use aspen_membership::members::is_quorum;
 use aspen_model::{DiskStatus, NodeId};
+use aspen_store::mutex::lock;
 
 use super::membership::matched_index;
 use super::observe::{self, Metrics};
@@ -38,23 +39,19 @@ pub struct DiskReports(Mutex<BTreeMap<NodeId, (DiskStatus, Instant)>>);
 impl DiskReports {
     /// Stores a member's report.
     pub fn note(&self, node_id: NodeId, status: DiskStatus, now: Instant) {
-        self.lock().insert(node_id, (status, now));
+        lock(&self.0).insert(node_id, (status, now));
     }
 
     /// The members whose disks are unhealthy, according to the reports that are still valid.
     pub fn unhealthy(&self, now: Instant) -> UnhealthyDisks {
         let valid = Duration::from_millis(DISK_REPORT_VALID_MS);
-        let mut reports = self.lock();
+        let mut reports = lock(&self.0);
         reports.retain(|_, (_, at)| now.saturating_duration_since(*at) < valid);
         reports
             .iter()
             .filter(|(_, (status, _))| !status.state.may_lead())
             .map(|(node_id, (status, _))| (*node_id, *status))
             .collect()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, (DiskStatus, Instant)>> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -10,10 +10,11 @@
 //!
 //! Only openraft counts votes. Nothing here can elect a node.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::{TypeConfig, Vote};
@@ -50,11 +51,11 @@ struct State {
 
 impl Elections {
     pub(super) fn note_saving(&self) {
-        self.lock().is_saving = true;
+        lock(&self.0).is_saving = true;
     }
 
     pub(super) fn note_saved(&self, vote: Vote, took: Duration) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.is_saving = false;
         let until = Instant::now() + took.min(SYNC_TOLERATED) * SYNCS_AFTER_VOTE_COUNT;
         state.in_progress_until = state.in_progress_until.max(Some(until));
@@ -66,13 +67,13 @@ impl Elections {
 
     /// Whether the election in which this node last voted may still be waiting for disks.
     pub(super) fn is_in_progress(&self) -> bool {
-        self.lock().in_progress_until.is_some_and(|until| Instant::now() < until)
+        lock(&self.0).in_progress_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// If this node is the leader, how long its election took. That time includes a disk sync on a majority
     /// of the voters, so it indicates how slow their disks are.
     pub(super) fn last_duration(&self) -> Duration {
-        self.lock().last_duration
+        lock(&self.0).last_duration
     }
 
     /// Whether this node is still campaigning with `vote`, so that answers to its vote request are worth
@@ -82,21 +83,21 @@ impl Elections {
         if planted::has(Bug::SlowVoteAbandoned) {
             return false;
         }
-        self.lock().saved.as_ref() == Some(vote)
+        lock(&self.0).saved.as_ref() == Some(vote)
     }
 
     pub(super) fn with_ballots(&self, note: impl FnOnce(&mut Ballots)) {
-        note(&mut self.lock().ballots);
+        note(&mut lock(&self.0).ballots);
     }
 
     /// Logs a warning with the voters' answers if this node has been campaigning without success for
     /// `quorum_lost_after_ms`. `last_heard` is the time since the last message from a leader.
     pub fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
-        if self.is_in_progress() || self.lock().is_saving {
+        if self.is_in_progress() || lock(&self.0).is_saving {
             return;
         }
         let after = Duration::from_millis(timings.quorum_lost_after_ms());
-        if let Some(causes) = self.lock().ballots.lasting_failure(after, last_heard, Instant::now()) {
+        if let Some(causes) = lock(&self.0).ballots.lasting_failure(after, last_heard, Instant::now()) {
             tracing::warn!(
                 "elections fail on this node: {causes}. A leader needs a majority of the voters; run `aspen doctor` to see which of them reach each other"
             );
@@ -104,7 +105,7 @@ impl Elections {
     }
 
     pub(super) fn note_transfer(&self, request: &TransferLeaderRequest<TypeConfig>) {
-        let transfer = &mut self.lock().transfer;
+        let transfer = &mut lock(&self.0).transfer;
         if transfer.as_ref().is_none_or(|(earlier, _)| earlier.from_leader() < request.from_leader()) {
             *transfer = Some((request.clone(), Instant::now()));
         }
@@ -114,7 +115,7 @@ impl Elections {
     /// That is so if both try to win the same term. The other node may still be syncing its vote.
     pub(super) fn competes_with_transfer(&self, pre_vote: &Vote) -> bool {
         let term =
-            self.lock().transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);
+            lock(&self.0).transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);
         term == Some(pre_vote.leader_id().term)
     }
 
@@ -131,7 +132,7 @@ impl Elections {
         }
         let timeout_ms = timings.quorum_lost_after_ms();
         let due =
-            self.lock().transfer.take_if(|(_, began)| began.elapsed() >= Duration::from_millis(timeout_ms));
+            lock(&self.0).transfer.take_if(|(_, began)| began.elapsed() >= Duration::from_millis(timeout_ms));
         let Some((transfer, _)) = due else { return };
         let step_down = VoteRequest {
             vote: Vote::new(transfer.from_leader().leader_id().term + 1, NO_CANDIDATE),
@@ -146,9 +147,5 @@ impl Elections {
                 transfer.to_node_id()
             );
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }

@@ -13,10 +13,11 @@
 //! - The leader records an entry before it announces it. Its reads can then wait for every write that a
 //!   follower may have acknowledged.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::{LogId, StoredMembership, TypeConfig, Vote};
@@ -59,7 +60,7 @@ impl Announced {
     /// Returns the index of the last entry that this node has announced to followers as flushed, or `None`
     /// unless `leader` proposed that entry. Followers may have committed up to that index by themselves.
     pub fn index_under(&self, leader: &LeaderIdOf<TypeConfig>) -> Option<u64> {
-        self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
+        lock(&self.last).filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
     }
 
     pub fn propose(&self, bytes: usize) -> InBacklog<'_> {
@@ -80,12 +81,8 @@ impl Announced {
         if planted::has(Bug::AnnouncementForgotten) {
             return;
         }
-        let mut announced = self.lock();
+        let mut announced = lock(&self.last);
         *announced = announced.max(Some(flushed));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<LogId>> {
-        self.last.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -5,10 +5,11 @@
 //! follower, and does not send it the lost entries again.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 use aspen_store::types::{LogId, TypeConfig, Vote};
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
@@ -78,11 +79,7 @@ struct Follower {
 impl Followers {
     /// Forgets the nodes that are no longer members.
     pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.lock().retain(|node_id, _| is_member(*node_id));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
-        self.known.lock().expect("no code panics while it holds this lock")
+        lock(&self.known).retain(|node_id, _| is_member(*node_id));
     }
 }
 
@@ -99,7 +96,8 @@ pub(super) struct ReplyCheck {
 
 impl ReplyCheck {
     pub(super) fn new(followers: Arc<Followers>, node_id: NodeId) -> Self {
-        let earlier_snapshots_count = followers.lock().get(&node_id).map_or(0, |known| known.snapshots_count);
+        let earlier_snapshots_count =
+            lock(&followers.known).get(&node_id).map_or(0, |known| known.snapshots_count);
         Self { followers, node_id, acknowledged: None, earlier_snapshots_count }
     }
 
@@ -128,7 +126,7 @@ impl ReplyCheck {
         if replied > *sent {
             return higher_vote(sent, replied);
         }
-        let mut followers = self.followers.lock();
+        let mut followers = lock(&self.followers.known);
         let follower = followers.entry(self.node_id).or_default();
         follower.snapshots_count += 1;
         follower.last_snapshot = last;
@@ -146,7 +144,7 @@ impl ReplyCheck {
     }
 
     fn snapshot_sent(&self) -> Option<LogId> {
-        let followers = self.followers.lock();
+        let followers = lock(&self.followers.known);
         followers
             .get(&self.node_id)
             .filter(|known| known.snapshots_count > self.earlier_snapshots_count)?
@@ -166,7 +164,7 @@ impl ReplyCheck {
         if cfg!(madsim) {
             panic!("node {node_id} {reply}");
         }
-        let mut followers = self.followers.lock();
+        let mut followers = lock(&self.followers.known);
         let logged_at = &mut followers.entry(node_id).or_default().logged_at;
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());

@@ -1,10 +1,11 @@
 //! Turns openraft's elections on or off for this node. Whether the node may campaign depends on its disk's
 //! health, and on its `Stage`, which says whether it has passed the checks for a rolled-back data directory.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 use aspen_membership::lineage::testimony::Stage;
+use aspen_store::mutex::lock;
 
 use crate::RaftHandle;
 
@@ -38,7 +39,7 @@ impl Default for ElectionGate {
 
 impl ElectionGate {
     pub fn stage(&self) -> Stage {
-        self.lock().0
+        lock(&self.state).0
     }
 
     pub fn is_excluded(&self) -> bool {
@@ -49,11 +50,11 @@ impl ElectionGate {
     /// must leave the election to such a node if its log is longer, because it may hold the only copy of a
     /// write.
     pub(crate) fn is_electable(&self) -> bool {
-        self.lock().1 != Fitness::Unfit
+        lock(&self.state).1 != Fitness::Unfit
     }
 
     pub fn may_campaign(&self) -> bool {
-        *self.lock() == (Stage::Member, Fitness::Fit)
+        *lock(&self.state) == (Stage::Member, Fitness::Fit)
     }
 
     pub(crate) fn set_stage(&self, raft: &RaftHandle, stage: Stage) {
@@ -66,13 +67,9 @@ impl ElectionGate {
     }
 
     fn change(&self, raft: &RaftHandle, change: impl FnOnce(&mut (Stage, Fitness))) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         change(&mut state);
         raft.runtime_config().elect(*state == (Stage::Member, Fitness::Fit));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Stage, Fitness)> {
-        self.state.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -84,7 +81,7 @@ mod tests {
     fn voter_with_a_full_disk_is_waited_for_before_it_campaigns() {
         let gate = ElectionGate::default();
         for (fitness, expected) in [(Fitness::LastResort, (true, false)), (Fitness::Unfit, (false, false))] {
-            gate.lock().1 = fitness;
+            lock(&gate.state).1 = fitness;
             assert_eq!((gate.is_electable(), gate.may_campaign()), expected);
         }
     }

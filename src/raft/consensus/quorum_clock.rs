@@ -12,10 +12,11 @@
 //! this node.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 use aspen_store::types::Vote;
 
 use super::observe::Metrics;
@@ -44,7 +45,7 @@ impl QuorumClock {
     /// It is `None` if this node is not the leader, or no majority has answered it yet.
     pub fn confirmed_at(&self, metrics: &Metrics) -> Option<Instant> {
         let now = Instant::now();
-        let accepted = self.lock();
+        let accepted = lock(&self.accepted);
         if metrics.vote.leader_id().node_id != metrics.id {
             return None;
         }
@@ -69,7 +70,7 @@ impl QuorumClock {
     /// Sorts nodes by their last round trip, with unresponsive nodes last. Also returns the first node's
     /// round trip, or zero if no node is responsive.
     pub(crate) fn fastest_first(&self, mut nodes: Vec<NodeId>) -> (VecDeque<NodeId>, Duration) {
-        let accepted = self.lock();
+        let accepted = lock(&self.accepted);
         let expected = |node: &NodeId| match accepted.get(node) {
             Some(last) if last.sent_at.elapsed() < UNRESPONSIVE_AFTER => last.took,
             _ => Duration::MAX,
@@ -86,7 +87,7 @@ impl QuorumClock {
 
     /// Whether `node` has accepted a request that this leader sent less than `time` ago.
     pub(super) fn has_answered_within(&self, node: NodeId, time: Duration) -> bool {
-        self.lock().get(&node).is_some_and(|last| last.sent_at.elapsed() < time)
+        lock(&self.accepted).get(&node).is_some_and(|last| last.sent_at.elapsed() < time)
     }
 
     pub(super) fn note(&self, by: NodeId, accepted: Accepted) {
@@ -94,7 +95,7 @@ impl QuorumClock {
             accepted.took <= accepted.sent_at.elapsed(),
             "a confirmation is dated before its round trip"
         );
-        let mut all = self.lock();
+        let mut all = lock(&self.accepted);
         let is_newer = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;
         if all.get(&by).is_none_or(is_newer) {
             all.insert(by, accepted);
@@ -103,11 +104,7 @@ impl QuorumClock {
 
     /// Forgets the nodes that are no longer members.
     pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.lock().retain(|node_id, _| is_member(*node_id));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Accepted>> {
-        self.accepted.lock().expect("no code panics while it holds this lock")
+        lock(&self.accepted).retain(|node_id, _| is_member(*node_id));
     }
 }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use aspen_membership::members::is_quorum;
 use aspen_model::{NodeId, NodeInfo, limits};
+use aspen_store::mutex::lock;
 use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -129,7 +130,7 @@ type Idle<N> = BTreeMap<NodeId, Vec<(Client<N>, Instant)>>;
 impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
     async fn ask(mut self, voter: NodeId, node: NodeInfo, vote: Vote) -> bool {
         let kept = {
-            let mut idle = self.idle.lock().expect(UNPOISONED);
+            let mut idle = lock(&self.idle);
             // Drop the expired clients of all nodes, and not only of the node that is asked now. A removed
             // voter is never asked again, so its clients would otherwise stay forever.
             idle.retain(|_, kept| {
@@ -144,14 +145,12 @@ impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
         };
         let follows = follows(&mut client, vote).await;
         if follows {
-            let mut idle = self.idle.lock().expect(UNPOISONED);
+            let mut idle = lock(&self.idle);
             idle.entry(voter).or_default().push((client, Instant::now()));
         }
         follows
     }
 }
-
-const UNPOISONED: &str = "no code panics while it holds this lock";
 
 async fn follows(client: &mut impl NetStreamAppend<TypeConfig>, vote: Vote) -> bool {
     let question = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{LeaderView, MemberProgress, NodeId};
+use aspen_store::mutex::lock;
 use aspen_store::runtime::PanicAlarm;
 use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
@@ -98,7 +99,7 @@ impl ConsensusState {
             return;
         }
         let leader = request.vote.leader_id();
-        let mut heard = self.lock();
+        let mut heard = lock(&self.heard);
         let now = Instant::now();
         let is_same_leader = heard.leader == Some((leader.term, leader.node_id));
         if let Some(before) = heard.heard_at.replace(now).filter(|_| is_same_leader) {
@@ -114,7 +115,7 @@ impl ConsensusState {
     /// `index`, its state holds every write that was acknowledged before `moment`. `applied_index` is how far
     /// it has applied now.
     pub fn confirmed(&self, index: u64, moment: Instant, applied_index: Option<u64>) {
-        self.lock().staleness.confirmed(index, moment, applied_index);
+        lock(&self.heard).staleness.confirmed(index, moment, applied_index);
     }
 
     /// Stores a report from the leader: when a majority last confirmed it, and each member's progress.
@@ -126,7 +127,7 @@ impl ConsensusState {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
         }
-        let members = &mut self.lock().members;
+        let members = &mut lock(&self.heard).members;
         if members.as_ref().is_none_or(|(newest, _)| *newest <= origin) {
             *members = Some((origin, view.members));
         }
@@ -134,13 +135,13 @@ impl ConsensusState {
 
     /// Returns a member's progress according to the leader's latest report, and the age of that report.
     pub fn progress_of(&self, node_id: NodeId) -> Option<(MemberProgress, Duration)> {
-        let heard = self.lock();
+        let heard = lock(&self.heard);
         let (origin, members) = heard.members.as_ref()?;
         Some((members.iter().find(|member| member.node_id == node_id)?.clone(), origin.elapsed()))
     }
 
     pub fn offer(&self, view: OwnView) {
-        self.lock().offered = Some(view);
+        lock(&self.heard).offered = Some(view);
     }
 
     /// Returns the report that this leader should attach to `heartbeat`, if any: when a majority last
@@ -156,7 +157,9 @@ impl ConsensusState {
         // A heartbeat without a commit index only confirms the leadership for a read. Such heartbeats are
         // frequent, so attach no report to them.
         heartbeat.leader_commit?;
-        Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
+        Some(
+            lock(&self.heard).offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at),
+        )
     }
 
     /// Stores a `LeaderView` that arrived with a heartbeat, unless its sender is not the newest known leader.
@@ -170,7 +173,7 @@ impl ConsensusState {
         view: LeaderView,
         applied_index: Option<u64>,
     ) {
-        let mut heard = self.lock();
+        let mut heard = lock(&self.heard);
         let leader = vote.leader_id();
         if heard.leader == Some((leader.term, leader.node_id)) {
             heard.carried_at = Some(Instant::now());
@@ -182,14 +185,14 @@ impl ConsensusState {
     /// The time since a heartbeat last carried a `LeaderView` (the leader's last confirmation by a majority,
     /// and the members' progress), or `None` if no heartbeat has.
     pub fn last_carried(&self) -> Option<Duration> {
-        self.lock().carried_at.map(|at| at.elapsed())
+        lock(&self.heard).carried_at.map(|at| at.elapsed())
     }
 
     /// Records that `leader` has sent a message as the leader of `term`. If it is newer than every leader
     /// heard before, this wakes the tasks that wait on `roles_changed`.
     pub fn heard_leader(&self, term: u64, leader: NodeId) {
         let sender = Some((term, leader));
-        let mut heard = self.lock();
+        let mut heard = lock(&self.heard);
         if sender > heard.leader {
             heard.leader = sender;
             drop(heard);
@@ -203,7 +206,7 @@ impl ConsensusState {
     /// Raft's metrics show a new leader only after Raft has saved the new term to disk. This method also
     /// works while the disk hangs.
     pub fn leader_after(&self, term: u64) -> Option<NodeId> {
-        self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
+        lock(&self.heard).leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
     }
 
     /// Waits until `find` returns `Some` for Raft's current vote, role, leader and members, and returns that
@@ -280,7 +283,7 @@ impl ConsensusState {
     /// Returns the time as of which the applied state is known to be current: the state holds every write
     /// that was acknowledged before that time. Returns `None` if no such time is known yet.
     pub fn fresh_at(&self, applied_index: Option<u64>) -> Option<Instant> {
-        self.lock().staleness.fresh_at(applied_index)
+        lock(&self.heard).staleness.fresh_at(applied_index)
     }
 
     /// Returns how far this node's applied state lags behind the leader, as a duration.
@@ -289,33 +292,29 @@ impl ConsensusState {
     /// the leader. It is zero if this node has applied all entries that the leader had reported with those
     /// confirmations.
     pub fn lag(&self, applied_index: Option<u64>) -> Duration {
-        self.lock().staleness.lag(applied_index)
+        lock(&self.heard).staleness.lag(applied_index)
     }
 
     /// The time since a majority last confirmed the leader, or `None` if this node knows of no confirmation.
     pub fn last_confirmed(&self) -> Option<Duration> {
-        self.lock().staleness.confirmed_at().map(|at| at.elapsed())
+        lock(&self.heard).staleness.confirmed_at().map(|at| at.elapsed())
     }
 
     /// When the last message from a leader arrived, if any has.
     pub fn heard_at(&self) -> Option<Instant> {
-        self.lock().heard_at
+        lock(&self.heard).heard_at
     }
 
     /// The time since the last message from a leader, if any has arrived.
     pub fn last_heard(&self) -> Option<Duration> {
-        self.lock().heard_at.map(|at| at.elapsed())
+        lock(&self.heard).heard_at.map(|at| at.elapsed())
     }
 
     /// Returns the longest recent gap between two consecutive messages from the same leader. Returns `None`
     /// until this node has watched such messages for at least `observed_for`.
     pub fn longest_gap(&self, observed_for: Duration) -> Option<Duration> {
-        let heard = self.lock();
+        let heard = lock(&self.heard);
         (heard.gaps.observed() >= observed_for).then(|| heard.gaps.longest())
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Heard> {
-        self.heard.lock().expect("no code panics while it holds this lock")
     }
 }
 

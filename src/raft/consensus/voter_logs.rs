@@ -15,9 +15,10 @@
 //! - This module answers only a leader's first append to a voter, because the voter's log changes after that.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 use aspen_store::types::{LogId, TypeConfig, Vote};
 use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 
@@ -29,11 +30,7 @@ pub(super) struct VoterLogs(Mutex<BTreeMap<NodeId, (Vote, LogId)>>);
 impl VoterLogs {
     /// Forgets the nodes that are no longer members.
     pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.lock().retain(|node_id, _| is_member(*node_id));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Vote, LogId)>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        lock(&self.0).retain(|node_id, _| is_member(*node_id));
     }
 }
 
@@ -53,7 +50,7 @@ impl VoterLog {
     pub(super) fn note_vote(&self, request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig>) {
         let is_granted = response.vote_granted && response.vote == request.vote;
         if let Some(last) = response.last_log_id.filter(|_| is_granted) {
-            self.all.lock().insert(self.voter, (request.vote, last));
+            lock(&self.all.0).insert(self.voter, (request.vote, last));
         }
     }
 
@@ -72,7 +69,7 @@ impl VoterLog {
         if std::mem::replace(&mut self.has_appended, true) || has_committed || is_heartbeat {
             return None;
         }
-        let (vote, last) = self.all.lock().remove(&self.voter)?;
+        let (vote, last) = lock(&self.all.0).remove(&self.voter)?;
         let log_id = request.prev_log_id.filter(|prev| vote.leader_id() == leader && *prev > last)?;
         Some(AppendError::Conflict { log_id, hint: Some(ConflictHint::new(vec![last])) })
     }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use aspen_model::{KvError, RangeResponse, ReplyShare, ResponseOp, Revision};
@@ -18,6 +18,7 @@ use aspen_raft::forward::read_messages::{
     Begun, CursorId, Head, LeaderRead, LeaderReadReply, MESSAGE_MAX_BYTES, Position, SentQuery, Step,
 };
 use aspen_store::memory::fair_queue::Flow;
+use aspen_store::mutex::lock;
 use tokio::time::Instant;
 
 use crate::keys::KvService;
@@ -82,7 +83,7 @@ impl ServedReads {
                 let mut keys = self.keys_at(at, Option::take)?;
                 let (kvs, share) = keys.next_within(clamped(max_bytes, MESSAGE_MAX_BYTES)).await?;
                 let progress = keys.listing().progress();
-                if let Some(operation) = operation_at(&mut self.lock(), at) {
+                if let Some(operation) = operation_at(&mut lock(&self.cursors), at) {
                     operation.rest = Some((at.steps + 1, keys));
                 }
                 let keys = RangeResponse { kvs, ..RangeResponse::default() };
@@ -96,7 +97,7 @@ impl ServedReads {
             }
             LeaderRead::Close(ids) => {
                 for id in ids {
-                    self.lock().remove(&id);
+                    lock(&self.cursors).remove(&id);
                 }
                 Ok(LeaderReadReply::Closed)
             }
@@ -146,7 +147,7 @@ impl ServedReads {
     fn open(&self, cursor: Cursor) -> Result<CursorId, KvError> {
         let (_, term) = self.state.replica.member_and_term();
         let id = CursorId { term, number: self.opened.fetch_add(1, Ordering::Relaxed) };
-        let mut cursors = self.lock();
+        let mut cursors = lock(&self.cursors);
         if cursors.len() >= CURSORS_MAX_COUNT {
             return Err(self.refusal("it has too many long replies in flight".to_owned()));
         }
@@ -163,7 +164,7 @@ impl ServedReads {
         at: Position,
         get: impl FnOnce(&mut Option<(u64, Keys)>) -> Option<(u64, Keys)>,
     ) -> Result<Keys, KvError> {
-        let keys = operation_at(&mut self.lock(), at).and_then(|operation| match at.steps {
+        let keys = operation_at(&mut lock(&self.cursors), at).and_then(|operation| match at.steps {
             0 => Some(operation.start.clone()),
             _ => get(&mut operation.rest).filter(|(steps, _)| *steps == at.steps).map(|(_, keys)| keys),
         });
@@ -175,10 +176,6 @@ impl ServedReads {
     fn refusal(&self, reason: String) -> KvError {
         tracing::debug!("refused the read of a lagging member: {reason}");
         KvError::LeaderVersion { node_id: self.state.replica.node_id(), reason }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CursorId, Cursor>> {
-        self.cursors.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -193,6 +190,7 @@ async fn drop_idle_cursors(reads: Weak<ServedReads>) {
     loop {
         tokio::time::sleep(Duration::from_millis(CURSOR_CHECK_INTERVAL_MS)).await;
         let Some(reads) = reads.upgrade() else { return };
-        reads.lock().retain(|_, cursor| cursor.used_at.elapsed() < Duration::from_millis(CURSOR_IDLE_MS));
+        lock(&reads.cursors)
+            .retain(|_, cursor| cursor.used_at.elapsed() < Duration::from_millis(CURSOR_IDLE_MS));
     }
 }

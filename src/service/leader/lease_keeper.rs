@@ -21,6 +21,7 @@ use aspen_model::request::Op;
 use aspen_model::{AuthorKind, ClusterVersion, KvError, LeaseRevokeRequest, NodeId, Noop, Request};
 use aspen_raft::consensus::observe;
 use aspen_raft::forward::ForwardReply;
+use aspen_store::mutex::lock;
 use aspen_store::mvcc::encoding::encode_with;
 use aspen_store::state::disk_space::ReservedSpace;
 use aspen_store::types::{Applied, LogId, Proposal, Vote};
@@ -92,7 +93,7 @@ impl LeaseKeeper {
                 metrics.state == ServerState::Leader && applied.leader_id == *metrics.vote.leader_id();
             leads.then_some((applied, metrics.current_term))
         })?;
-        let mut begun = self.term.lock().expect("no code panics while it holds this lock");
+        let mut begun = lock(&self.term);
         if *begun != term {
             self.replica.reader.leases().restart_after_election();
             *begun = term;

@@ -1,6 +1,8 @@
 //! The status message that says what a node waits for during a bootstrap.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
+
+use aspen_store::mutex::lock;
 
 /// A status message that changes as the bootstrap proceeds. Clones share it.
 #[derive(Clone, Debug)]
@@ -14,18 +16,14 @@ impl BootstrapStatus {
 
     /// Returns the current message.
     pub fn message(&self) -> String {
-        self.lock().clone()
+        lock(&self.0).clone()
     }
 
     /// Replaces the message, and returns whether it has changed.
     pub fn set_message(&self, message: &str) -> bool {
-        let mut now = self.lock();
+        let mut now = lock(&self.0);
         let has_changed = *now != message;
         message.clone_into(&mut now);
         has_changed
-    }
-
-    fn lock(&self) -> MutexGuard<'_, String> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }

@@ -7,6 +7,7 @@ use aspen_membership::entry::{Directory, Observation, Settings, State};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_store::metadata::Metadata;
+use aspen_store::mutex::lock;
 use futures::future::BoxFuture;
 
 use super::applicant::{WAITS_TO_JOIN, application};
@@ -88,10 +89,10 @@ impl Replica {
     /// Sets this node's current step in joining its cluster. The step is appended to the node's status
     /// message.
     pub fn show_entry_state(&self, state: State) {
-        *self.entry.lock().expect("no code panics while it holds this lock") = state;
+        *lock(&self.entry) = state;
     }
 
     pub(super) fn entry_state(&self) -> State {
-        *self.entry.lock().expect("no code panics while it holds this lock")
+        *lock(&self.entry)
     }
 }

@@ -5,8 +5,9 @@
 //! A later report replaces an earlier one even if its restorable time is earlier, because the writer may have
 //! found the chain broken.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
+use aspen_store::mutex::lock;
 use serde::{Deserialize, Serialize};
 
 /// A backup writer's report of the time up to which its continuous backup (the chain) can be restored.
@@ -28,7 +29,7 @@ pub struct ChainProgress(Mutex<Option<ChainReport>>);
 impl ChainProgress {
     /// Returns the latest report, if there is one.
     pub fn last(&self) -> Option<ChainReport> {
-        *self.lock()
+        *lock(&self.0)
     }
 
     /// Records a backup writer's report of how far its continuous backup can be restored. The report was
@@ -41,15 +42,11 @@ impl ChainProgress {
     /// Keeps the later of two backup progress reports, the stored one and `report`, judged by arrival time.
     /// Then updates the metric that shows up to which time the continuous backup can be restored.
     pub fn merge(&self, report: Option<ChainReport>) {
-        let mut last = self.lock();
+        let mut last = lock(&self.0);
         *last = report.max(*last);
         if let Some(ChainReport { restorable_ms, .. }) = *last {
             metrics::gauge!("aspen_backup_chain_timestamp_seconds").set(restorable_ms as f64 / 1e3);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<ChainReport>> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 

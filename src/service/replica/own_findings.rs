@@ -2,9 +2,10 @@
 //! `aspen doctor` shows them on any member.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use aspen_model::status::Finding;
+use aspen_store::mutex::lock;
 
 /// The code of the problem (finding) that this node reports after it has refused to reload its settings.
 /// `OwnFindings` also stores that finding under this name. It must stay stable.
@@ -18,22 +19,18 @@ pub struct OwnFindings(Mutex<BTreeMap<&'static str, Vec<Finding>>>);
 impl OwnFindings {
     /// Replaces the findings of the task named `source`, and returns those that are new.
     pub fn set(&self, source: &'static str, mut findings: Vec<Finding>) -> Vec<Finding> {
-        let before = self.lock().insert(source, findings.clone()).unwrap_or_default();
+        let before = lock(&self.0).insert(source, findings.clone()).unwrap_or_default();
         findings.retain(|finding| !before.contains(finding));
         findings
     }
 
     /// The first current finding of the task named `source`.
     pub fn first_of(&self, source: &str) -> Option<Finding> {
-        self.lock().get(source)?.first().cloned()
+        lock(&self.0).get(source)?.first().cloned()
     }
 
     /// The current findings of all of this node's tasks.
     pub fn all(&self) -> Vec<Finding> {
-        self.lock().values().flatten().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Vec<Finding>>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        lock(&self.0).values().flatten().cloned().collect()
     }
 }

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::request::Op;
@@ -18,6 +18,7 @@ use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::{follower_commit, observe};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
 use aspen_store::apply::awaited_writes::AwaitedWrite;
+use aspen_store::mutex::lock;
 use aspen_store::types::LogId;
 use tokio::sync::mpsc;
 
@@ -82,7 +83,7 @@ impl DistantWrites {
     }
 
     pub(crate) fn note_round_trip(&self, round_trip: Duration) {
-        let mut round_trips = self.round_trips();
+        let mut round_trips = lock(&self.round_trips);
         round_trips.push_front(round_trip);
         round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
     }
@@ -97,7 +98,7 @@ impl DistantWrites {
         let Replica { raft, reader, .. } = &*self.replica;
         let is_eligible =
             matches!(request.op, Some(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_)))
-                && self.round_trips().iter().min().is_some_and(|shortest| *shortest >= DISTANT_FROM)
+                && lock(&self.round_trips).iter().min().is_some_and(|shortest| *shortest >= DISTANT_FROM)
                 && observe::with_metrics(raft, |metrics| {
                     metrics.state == openraft::ServerState::Follower
                         && follower_commit::is_possible(&metrics.membership_config)
@@ -120,10 +121,6 @@ impl DistantWrites {
     /// notification is dropped.
     pub(crate) fn leader_flushed(&self, entry: LogId) {
         self.announcements.try_send(entry).ok();
-    }
-
-    fn round_trips(&self) -> MutexGuard<'_, VecDeque<Duration>> {
-        self.round_trips.lock().expect("no code panics while it holds this lock")
     }
 }
 

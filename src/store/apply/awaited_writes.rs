@@ -5,12 +5,13 @@
 //! arrives can answer its client at once. It recognizes the write by the nonce in the request.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use aspen_model::Reply;
 use openraft::storage::ApplyResponder;
 use tokio::sync::oneshot;
 
+use crate::mutex::lock;
 use crate::types::{Applied, TypeConfig};
 
 /// A write's log index and its reply.
@@ -26,7 +27,7 @@ impl AwaitedWrites {
     pub fn register(&self) -> AwaitedWrite<'_> {
         let nonce = rand::random_range(1..=u64::MAX);
         let (sender, written) = oneshot::channel();
-        self.lock().insert(nonce, sender);
+        lock(&self.0).insert(nonce, sender);
         AwaitedWrite { all: self, nonce, written }
     }
 
@@ -36,11 +37,7 @@ impl AwaitedWrites {
         if nonce == 0 {
             return None;
         }
-        self.lock().remove(&nonce).map(|sender| Responder::Follower { index, sender })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Written>>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        lock(&self.0).remove(&nonce).map(|sender| Responder::Follower { index, sender })
     }
 }
 
@@ -71,7 +68,7 @@ impl AwaitedWrite<'_> {
 
 impl Drop for AwaitedWrite<'_> {
     fn drop(&mut self) {
-        self.all.lock().remove(&self.nonce);
+        lock(&self.all.0).remove(&self.nonce);
     }
 }
 

@@ -12,12 +12,13 @@
 //! - If any member considers a lease idle, so does a leader that has applied the same entries.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::mutex::lock;
 use crate::mvcc::error::StateError;
 use crate::mvcc::leases::{Lease, lease_id};
 use crate::mvcc::table::Table;
@@ -121,23 +122,23 @@ impl LeaseClock {
         for change in changes {
             match *change {
                 LeaseChange::Granted { id, ttl_s } => {
-                    self.lock().insert(id, LeaseTimer::new(ttl_s, false, index));
+                    lock(&self.leases).insert(id, LeaseTimer::new(ttl_s, false, index));
                 }
                 LeaseChange::Renewed { id } => {
-                    if let Some(timer) = self.lock().get_mut(&id) {
+                    if let Some(timer) = lock(&self.leases).get_mut(&id) {
                         (timer.renewed_at, timer.is_idle, timer.logged_until) =
                             (Instant::now(), false, index);
                     }
                 }
                 LeaseChange::TermBegan => {
                     self.restart_unless_idle();
-                    self.lock().values_mut().for_each(|timer| timer.is_idle = true);
+                    lock(&self.leases).values_mut().for_each(|timer| timer.is_idle = true);
                 }
                 LeaseChange::Ending { id } => {
-                    self.lock().entry(id).and_modify(|timer| timer.is_ending = true);
+                    lock(&self.leases).entry(id).and_modify(|timer| timer.is_ending = true);
                 }
                 LeaseChange::Ended { id } => {
-                    self.lock().remove(&id);
+                    lock(&self.leases).remove(&id);
                 }
                 // Reload all leases from `tables`. The tables already include the batch's later lease
                 // changes, which this loop then applies a second time. That is harmless, and ends with the
@@ -153,14 +154,14 @@ impl LeaseClock {
         let mut leases = BTreeMap::<i64, LeaseTimer>::new();
         let index = applied_index(tables)?;
         #[cfg(madsim)]
-        leases.extend(self.lock().iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
+        leases.extend(lock(&self.leases).iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
         for row in tables.all_rows(Table::Leases)? {
             let (key, sealed) = row?;
             let (Lease { ttl_s, is_ending }, _) = encoding::verify_and_decode(Table::Leases, &key, &sealed)?;
             leases.insert(lease_id(&key)?, LeaseTimer::new(ttl_s, is_ending, index));
         }
         self.lacks_idle_times.store(!leases.is_empty(), Ordering::Relaxed);
-        *self.lock() = leases;
+        *lock(&self.leases) = leases;
         Ok(())
     }
 
@@ -169,7 +170,7 @@ impl LeaseClock {
     /// all leases, because another leader may have renewed them since this node last led.
     pub fn restart_after_election(&self) {
         self.restart_unless_idle();
-        self.lock().values_mut().for_each(|timer| timer.has_expired = false);
+        lock(&self.leases).values_mut().for_each(|timer| timer.has_expired = false);
     }
 
     fn restart_unless_idle(&self) {
@@ -178,7 +179,10 @@ impl LeaseClock {
             return;
         }
         let now = Instant::now();
-        self.lock().values_mut().filter(|timer| !timer.is_idle).for_each(|timer| timer.renewed_at = now);
+        lock(&self.leases)
+            .values_mut()
+            .filter(|timer| !timer.is_idle)
+            .for_each(|timer| timer.renewed_at = now);
     }
 
     /// Returns the leases among `ids` that are still valid and have not been renewed in this term. Renewing
@@ -188,7 +192,7 @@ impl LeaseClock {
         if planted::has(Bug::RenewalNotLogged) {
             return Vec::new();
         }
-        let leases = self.lock();
+        let leases = lock(&self.leases);
         ids.iter()
             .copied()
             .filter(|id| leases.get(id).is_some_and(|timer| timer.is_idle && timer.lives()))
@@ -204,7 +208,7 @@ impl LeaseClock {
     /// Reports the leases that have not been renewed in this term, each with the time since its last renewal.
     /// The report is labelled with `applied_index`, which this member must already have applied.
     pub fn idle(&self, applied_index: u64) -> IdleLeases {
-        let leases = self.lock();
+        let leases = lock(&self.leases);
         let now = Instant::now();
         let idle = leases.iter().filter(|(_, timer)| timer.is_idle).take(IDLE_LEASES_MAX_COUNT);
         let since =
@@ -219,7 +223,7 @@ impl LeaseClock {
         if planted::has(Bug::IdleTimesNotLearned) {
             return;
         }
-        let mut leases = self.lock();
+        let mut leases = lock(&self.leases);
         let now = Instant::now();
         for (id, idle_ms) in &idle.idle_ms {
             if let Some(timer) = leases.get_mut(id).filter(|timer| timer.logged_until <= idle.applied_index)
@@ -234,7 +238,7 @@ impl LeaseClock {
     /// Renews a lease, by restarting its timer from the past instant `at`. Returns its time to live, or
     /// `None` if the lease is marked as expired, was revoked, or does not exist.
     pub fn renew(&self, id: i64, at: Instant) -> Option<Duration> {
-        let mut leases = self.lock();
+        let mut leases = lock(&self.leases);
         let timer = leases.get_mut(&id).filter(|timer| timer.lives())?;
         timer.renewed_at = timer.renewed_at.max(at);
         // Ensure that no other member's report of idle times overrides this renewal, which is newer than any
@@ -246,7 +250,7 @@ impl LeaseClock {
     /// The remaining time of a lease, or `None` if the lease is marked as expired, was revoked, or does not
     /// exist.
     pub fn time_of(&self, id: i64) -> Option<LeaseTime> {
-        let timer = self.lock().get(&id).copied().filter(LeaseTimer::lives)?;
+        let timer = lock(&self.leases).get(&id).copied().filter(LeaseTimer::lives)?;
         Some(LeaseTime { ttl: timer.ttl, left: timer.ttl.saturating_sub(timer.renewed_at.elapsed()) })
     }
 
@@ -255,7 +259,7 @@ impl LeaseClock {
     /// renewal for a lease that is about to end.
     pub fn expired(&self) -> Vec<i64> {
         let now = Instant::now();
-        let mut leases = self.lock();
+        let mut leases = lock(&self.leases);
         let expired = leases.iter_mut().filter_map(|(id, timer)| {
             timer.has_expired |= now.duration_since(timer.renewed_at) >= timer.ttl;
             (!timer.lives()).then_some(*id)
@@ -266,17 +270,17 @@ impl LeaseClock {
     /// Whether a lease that [`Self::expired`] returned still needs to be revoked. It is false if a new lease
     /// has taken the same ID since.
     pub fn awaits_revocation(&self, id: i64) -> bool {
-        self.lock().get(&id).is_some_and(|timer| !timer.lives())
+        lock(&self.leases).get(&id).is_some_and(|timer| !timer.lives())
     }
 
     /// Whether a lease was revoked, and has keys left.
     pub fn is_ending(&self, id: i64) -> bool {
-        self.lock().get(&id).is_some_and(|timer| timer.is_ending)
+        lock(&self.leases).get(&id).is_some_and(|timer| timer.is_ending)
     }
 
     /// The number of leases.
     pub fn count(&self) -> usize {
-        self.lock().len()
+        lock(&self.leases).len()
     }
 
     /// Returns the IDs of all leases that have not been revoked in the log, ordered by when they expire on
@@ -284,8 +288,7 @@ impl LeaseClock {
     pub fn ids(&self) -> Vec<i64> {
         let now = Instant::now();
         let left = |timer: &LeaseTimer| timer.ttl.saturating_sub(now.duration_since(timer.renewed_at));
-        let mut ends: Vec<_> = self
-            .lock()
+        let mut ends: Vec<_> = lock(&self.leases)
             .iter()
             .filter(|(_, timer)| !timer.is_ending)
             .map(|(id, timer)| (left(timer), *id))
@@ -297,11 +300,7 @@ impl LeaseClock {
     /// The ids of all leases, including expired leases that are not revoked yet.
     #[cfg(madsim)]
     pub fn unrevoked(&self) -> Vec<i64> {
-        self.lock().keys().copied().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, LeaseTimer>> {
-        self.leases.lock().expect("no code panics while it holds this lock")
+        lock(&self.leases).keys().copied().collect()
     }
 }
 
@@ -316,7 +315,7 @@ mod tests {
     #[test]
     fn idle_times_of_another_member_count_unless_the_lease_may_have_been_renewed_since() {
         let clock = LeaseClock::default();
-        clock.lock().extend(
+        lock(&clock.leases).extend(
             [(1, 10), (2, 11), (3, 10)]
                 .map(|(id, logged_until)| (id, LeaseTimer::new(60, false, logged_until))),
         );

@@ -25,6 +25,8 @@ use aspen_model::ReplyShare;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::mutex::lock;
+
 /// Identifies a party that takes turns with others in a fair queue. It is usually a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Flow(pub u64);
@@ -178,7 +180,7 @@ impl FairQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        lock(&self.0)
     }
 }
 

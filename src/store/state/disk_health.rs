@@ -14,6 +14,7 @@ use crate::files::durability::fsync_monitor::{
     HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, SyncMonitor,
 };
 use crate::files::durability::watermarks::Watermarks;
+use crate::mutex::lock;
 use crate::runtime;
 
 /// The pause between two periodic measurements of the free disk space. Between measurements, the estimated
@@ -185,7 +186,7 @@ impl DiskHealth {
     /// at the first refusal. Returns `None` once that data fits, once other data was accepted, or after
     /// `REFUSAL_VALID` without another refusal.
     pub fn refusal(&self, now: Instant) -> Option<NoSpace> {
-        let mut refused = self.refused();
+        let mut refused = lock(&self.refused);
         refused.take_if(|(first, last)| {
             now.saturating_duration_since(*last) >= REFUSAL_VALID
                 || self.space.fits(first.needed_bytes).is_ok()
@@ -194,12 +195,8 @@ impl DiskHealth {
     }
 
     fn note_refusal(&self, no_room: Option<NoSpace>) {
-        let mut refused = self.refused();
+        let mut refused = lock(&self.refused);
         *refused = no_room.map(|no_room| (refused.map_or(no_room, |(first, _)| first), Instant::now()));
-    }
-
-    fn refused(&self) -> MutexGuard<'_, Option<(NoSpace, Instant)>> {
-        self.refused.lock().expect("no code panics while it holds this lock")
     }
 
     async fn take_once_there_is_room(&self, needed_bytes: u64) {

@@ -27,6 +27,7 @@ use tokio::sync::Notify;
 use crate::apply::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 use crate::files::disk::Capacity;
 use crate::files::durability::watermarks::Watermarks;
+use crate::mutex::lock;
 use crate::runtime;
 
 /// The default reserve of free disk space is 1/N of the disk's size, where N is this number, clamped to a
@@ -367,7 +368,7 @@ impl Space {
 
 impl Watched {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no code panics while it holds this lock")
+        lock(&self.state)
     }
 
     /// Adds `needed_bytes` to the space requested since the last measurement. Returns whether the free space
@@ -387,7 +388,7 @@ impl Watched {
     }
 
     fn measure(&self) {
-        let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
+        let mut probe_failed = lock(&self.probe_failed);
         // Read the checkpoint count and the estimate for unsaved changes before querying the free space. In
         // the other order, a checkpoint could finish after the query. Its changes' estimate would then be
         // dropped, although the measured free space does not reflect them yet.

@@ -37,6 +37,7 @@ use self::reservations::Reservations;
 use self::shared::SharedBytes;
 pub use self::stream::WatchStream;
 use super::store::{OpenStore, View};
+use crate::mutex::lock;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
@@ -251,7 +252,7 @@ impl WatchedState {
     }
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().expect("no code panics while it holds this lock")
+        lock(&self.registry)
     }
 }
 

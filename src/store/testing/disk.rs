@@ -23,6 +23,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use crate::files::disk::Disk;
+use crate::mutex::lock;
 
 mod faults;
 mod image;
@@ -311,7 +312,7 @@ impl SimulatedDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().expect("no code panics while it holds this lock")
+        lock(&self.shared.state)
     }
 
     /// The disk, for one who began in a certain life of it.

@@ -6,13 +6,14 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use aspen_model::limits;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::files::durability::watermarks::Watermarks;
+use crate::mutex::lock;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wal::view::{LogError, LogView, half_open};
 
@@ -45,12 +46,8 @@ impl MemoryLog {
         self.on_read.get_or_init(|| OnRead(Box::new(observe)));
     }
 
-    fn lock(&self) -> MutexGuard<'_, LogView> {
-        self.view.lock().expect("no code panics while it holds this lock")
-    }
-
     fn read(&self, range: &Range<u64>, max_bytes: usize) -> Vec<Entry> {
-        let view = self.lock();
+        let view = lock(&self.view);
         let entries = view.read_tail(&view.clamp(range), max_bytes);
         self.on_read.get().inspect(|OnRead(observe)| observe(&entries));
         entries
@@ -72,11 +69,11 @@ impl RaftLogReader<TypeConfig> for MemoryLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.lock().vote)
+        Ok(lock(&self.view).vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let first = self.lock().indexes().start;
+        let first = lock(&self.view).indexes().start;
         if start < first && start < end {
             return Err(LogError::Purged { index: start, first }.into());
         }
@@ -88,7 +85,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let view = self.lock();
+        let view = lock(&self.view);
         Ok(LogState { last_purged_log_id: view.purged(), last_log_id: view.last() })
     }
 
@@ -97,17 +94,17 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.lock().vote = Some(*vote);
+        lock(&self.view).vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.lock().committed = committed;
+        lock(&self.view).committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.lock().committed)
+        Ok(lock(&self.view).committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -116,7 +113,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let mut view = self.lock();
+        let mut view = lock(&self.view);
         view.append(&entries)?;
         self.publish(&mut view);
         drop(view);
@@ -125,7 +122,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let mut view = self.lock();
+        let mut view = lock(&self.view);
         view.truncate_after(last)?;
         self.publish(&mut view);
         Ok(())
@@ -134,7 +131,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     /// The state needs no log to replay, since neither survives the process: a purge goes as far as
     /// it is asked to.
     async fn purge(&mut self, to: LogId) -> Result<(), io::Error> {
-        let mut view = self.lock();
+        let mut view = lock(&self.view);
         if view.purged().is_none_or(|purged| purged.index < to.index) {
             view.purge(to);
             self.publish(&mut view);

@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aspen_membership::known::{DeclareError, Dismissed, KnownNodes};
 use aspen_membership::members::Members;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::mutex::lock;
 use tokio::sync::{Notify, watch};
 
 use self::host_names::HostName;
@@ -285,7 +286,7 @@ impl AddressBook {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().expect("no code panics while it holds this lock")
+        lock(&self.0.state)
     }
 
     fn notify(&self) {

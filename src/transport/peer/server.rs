@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use aspen_access::connection_limit::{Slot, Source};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::{NodeId, PublicKey};
+use aspen_store::mutex::lock;
 use futures::future::BoxFuture;
 use iroh::endpoint::{ConnectingError, Connection, Incoming, IncomingAddr, ServerConfig, VarInt};
 use irpc::WithChannels;
@@ -391,7 +392,7 @@ impl Server {
     fn note_refused(&self, key: &PublicKey) -> Option<u64> {
         // Unknown callers share one throttle, because there may be any number of them.
         let caller = self.dialer.endpoint.book.admitted(key);
-        let mut throttles = self.refused.lock().expect("no code panics while it holds this lock");
+        let mut throttles = lock(&self.refused);
         throttles.entry(caller).or_default().note(Instant::now())
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use aspen_membership::application::{ApplyCall, Decision};
 use aspen_model::ClusterError;
+use aspen_store::mutex::lock;
 use tokio::sync::{Notify, oneshot};
 
 use crate::retry::Attempt;
@@ -40,7 +41,7 @@ impl Applications {
 
     /// Locks the queue, and drops the applications whose callers no longer wait.
     fn open(&self) -> MutexGuard<'_, Vec<Pending>> {
-        let mut pending = self.pending.lock().expect("no code panics while it holds this lock");
+        let mut pending = lock(&self.pending);
         pending.retain(|(_, reply)| !reply.is_closed());
         pending
     }

@@ -12,6 +12,7 @@ use std::sync::MutexGuard;
 
 use aspen_model::{Admission, ClusterError, ClusterVersion, KvError, NodeId, PublicKey, limits};
 use aspen_raft::consensus::observe;
+use aspen_store::mutex::lock;
 use aspen_store::mvcc::machine::Machine;
 use aspen_store::mvcc::release::{AutomaticRemoval, RELEASES_MAX_COUNT};
 
@@ -87,6 +88,6 @@ impl Admissions {
     }
 
     pub(crate) fn unlogged(&self) -> MutexGuard<'_, BTreeMap<PublicKey, Machine>> {
-        self.unlogged.lock().expect("no code panics while it holds this lock")
+        lock(&self.unlogged)
     }
 }

@@ -26,6 +26,7 @@ use super::partial::{self, PARTIAL, Receiving, SnapshotId, Turn, Turns};
 use crate::StorageError;
 use crate::files::disk::{Appender, Disk, DiskFile};
 use crate::files::format::blocks::BlockError;
+use crate::mutex::lock;
 use crate::mvcc::tables::SpillArea;
 use crate::types::SnapshotMeta;
 
@@ -96,7 +97,7 @@ impl SnapshotDir {
 
     /// The newest snapshot.
     pub(crate) fn current(&self) -> Option<(SnapshotMeta, SnapshotData)> {
-        self.lock().clone()
+        lock(&self.current).clone()
     }
 
     /// Returns the snapshot that Raft should use. That may be a checkpoint of the state database, which
@@ -108,7 +109,7 @@ impl SnapshotDir {
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         let growing = self.growing.borrow().clone();
         self.current().or_else(|| {
-            let checkpoint = self.checkpoint().clone()?;
+            let checkpoint = lock(&self.checkpoint).clone()?;
             let growing = growing.filter(|(meta, _)| meta.last_log_id >= checkpoint.last_log_id);
             Some(growing.unwrap_or((checkpoint, SnapshotData::unwritten())))
         })
@@ -137,12 +138,12 @@ impl SnapshotDir {
     /// Does nothing if that file is at least as new as the checkpoint. Returns Raft's snapshot after the
     /// call, which is either the checkpoint or the file.
     pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
-        let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        let _keeping = lock(&self.keeping.current).unwrap_or_else(PoisonError::into_inner);
         if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
             return kept;
         }
-        *self.checkpoint() = Some(meta.clone());
-        let older = self.lock().take();
+        *lock(&self.checkpoint) = Some(meta.clone());
+        let older = lock(&self.current).take();
         self.remove_all_but(None, &meta);
         self.close_removed(older);
         (meta, SnapshotData::unwritten())
@@ -150,7 +151,7 @@ impl SnapshotDir {
 
     /// Whether this is the newest snapshot.
     pub(crate) fn is_current(&self, data: &SnapshotData) -> bool {
-        self.lock().as_ref().is_some_and(|(_, current)| current.is_same_as(data))
+        lock(&self.current).as_ref().is_some_and(|(_, current)| current.is_same_as(data))
     }
 
     /// The path of a snapshot's file.
@@ -222,7 +223,7 @@ impl SnapshotDir {
         meta: SnapshotMeta,
         data: &SnapshotData,
     ) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        let _keeping = lock(&self.keeping.current).unwrap_or_else(PoisonError::into_inner);
         if let Some(kept) = self.current()
             && (kept.0.last_log_id > meta.last_log_id || kept.1.is_same_as(data))
         {
@@ -248,7 +249,7 @@ impl SnapshotDir {
         };
         self.disk.sync_dir(&self.path)?;
         let kept = SnapshotData::complete(file, None)?;
-        let older = self.lock().replace((meta.clone(), kept.clone()));
+        let older = lock(&self.current).replace((meta.clone(), kept.clone()));
         self.remove_all_but(Some(&path), &meta);
         self.close_removed(older);
         Ok((meta, kept))
@@ -279,14 +280,6 @@ impl SnapshotDir {
                 warn!(file = %file.display(), %error, "cannot remove an old snapshot");
             }
         }
-    }
-
-    fn checkpoint(&self) -> std::sync::MutexGuard<'_, Option<SnapshotMeta>> {
-        self.checkpoint.lock().expect("no code panics while it holds this lock")
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(SnapshotMeta, SnapshotData)>> {
-        self.current.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -60,7 +60,7 @@ mod threaded {
         }
 
         fn lock(&self) -> MutexGuard<'_, Asked> {
-            self.asked.lock().expect("no code panics while it holds this lock")
+            crate::mutex::lock(&self.asked)
         }
     }
 

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use redb::{BackendError, StorageBackend};
 
 use super::{Capacity, DirLock, Disk, DiskFile, parent};
+use crate::mutex::lock;
 
 /// The size of the blocks in which files allocate memory. It is large enough that the blocks of a gigabyte
 /// file can be freed in a millisecond.
@@ -341,7 +342,7 @@ fn spans(offset: u64, count: usize) -> impl Iterator<Item = (u64, Range<usize>, 
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect(NOT_POISONED)
+    lock(&mutex)
 }
 
 #[cfg(test)]

@@ -13,9 +13,11 @@
 //! Each file has one writer. So at most one write to it is in progress, and any sync during that write is a
 //! part of it.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use crate::mutex::lock;
 
 /// Time after which a sync counts as slow. No healthy disk takes as long.
 pub const SYNC_SLOW_MS: u64 = 1_000;
@@ -142,13 +144,13 @@ impl SyncMonitor {
     /// Records that the process is running and not frozen. The caller repeats this at intervals well below
     /// `HEARTBEAT_GAP_MAX_MS`, until it calls [`Self::end_heartbeats`].
     pub fn heartbeat(&self, now: Instant) {
-        self.clock().restart(now, Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
+        lock(&self.clock).restart(now, Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
     }
 
     /// Tells the monitor that `heartbeat` will not be called again. From now on, all elapsed time is
     /// measured, and missing heartbeats are not taken to mean that the process is frozen.
     pub fn end_heartbeats(&self, now: Instant) {
-        self.clock().restart(now, Duration::MAX);
+        lock(&self.clock).restart(now, Duration::MAX);
     }
 
     /// Runs `write`, and marks `file` as having a write in progress until it returns. A write may sync, so
@@ -173,7 +175,7 @@ impl SyncMonitor {
             let average_us =
                 self.log_average_us().map_or(took_us, |before| before - before / 8 + took_us / 8);
             self.log_average_us.store(average_us.max(1), Ordering::Relaxed);
-            self.log().add(took);
+            lock(&self.log).add(took);
         } else {
             metrics::histogram!("etcd_disk_backend_commit_duration_seconds").record(took);
         }
@@ -196,11 +198,7 @@ impl SyncMonitor {
     }
 
     pub(crate) fn of_log(&self) -> LogSyncs {
-        *self.log()
-    }
-
-    fn log(&self) -> MutexGuard<'_, LogSyncs> {
-        self.log.lock().expect("no code panics while it holds this lock")
+        *lock(&self.log)
     }
 
     /// Returns the file whose current write or sync has been running the longest, and for how long. Returns
@@ -236,11 +234,7 @@ impl SyncMonitor {
     }
 
     fn running(&self, now: Instant) -> Duration {
-        self.clock().at(now)
-    }
-
-    fn clock(&self) -> MutexGuard<'_, RunningClock> {
-        self.clock.lock().expect("no code panics while it holds this lock")
+        lock(&self.clock).at(now)
     }
 
     /// Converts `now` to the timestamp that is stored in `since_us` and `stalled_us`: the running clock's
@@ -386,7 +380,7 @@ mod tests {
         let syncs = SyncMonitor::default();
         let _write = InProgress::begin(&syncs, LOG);
         syncs.time(LOG, || {
-            syncs.clock().running += Duration::from_secs(3_600);
+            lock(&syncs.clock).running += Duration::from_secs(3_600);
             syncs.note_progress(LOG, Instant::now());
         });
         assert!(syncs.log_average_us().unwrap() < 3_600_000_000);

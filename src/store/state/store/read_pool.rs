@@ -15,7 +15,7 @@
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
 use aspen_model::KvError;
@@ -23,6 +23,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
 use super::{OpenStore, READ_THREADS_MAX_COUNT, Store, View};
+use crate::mutex::lock;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
@@ -141,8 +142,8 @@ impl OpenStore {
         });
         let read = Read { task: Arc::downgrade(&task), answer };
         match priority {
-            ReadPriority::First => self.reads.lock().waiting.push_front(read),
-            ReadPriority::Last => self.reads.lock().waiting.push_back(read),
+            ReadPriority::First => lock(&self.reads.0).waiting.push_front(read),
+            ReadPriority::Last => lock(&self.reads.0).waiting.push_back(read),
         }
         self.start_reading(1);
         let help_after = Duration::from_millis(READ_HELP_AFTER_MS);
@@ -156,7 +157,7 @@ impl OpenStore {
     /// Starts another thread to answer queued reads, unless the queue is empty or `threads_max_count` threads
     /// are already running.
     fn start_reading(self: &Arc<Self>, threads_max_count: usize) {
-        let mut queue = self.reads.lock();
+        let mut queue = lock(&self.reads.0);
         if queue.waiting.len() == queue.waiting.capacity() {
             // Remove the reads of cancelled tasks before the queue grows. The reading threads would skip
             // them, but all of those threads may be stuck on the disk.
@@ -174,7 +175,7 @@ impl OpenStore {
                 if read.is_wanted() {
                     (read.answer)(&state);
                 }
-                if let Some(began) = began.filter(|_| !state.reads.lock().waiting.is_empty()) {
+                if let Some(began) = began.filter(|_| !lock(&state.reads.0).waiting.is_empty()) {
                     std::thread::sleep(rest_after(
                         cpu_time().saturating_sub(began),
                         threads_count,
@@ -208,16 +209,12 @@ impl Reads {
     /// Takes the next queued read, and returns it with the number of running threads. If the queue is empty,
     /// it returns `None` and stops counting the calling thread, which must then exit.
     fn next(&self) -> Option<(Read, usize)> {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.0);
         let next = queue.waiting.pop_front();
         if next.is_none() {
             queue.threads -= 1;
         }
         next.map(|read| (read, queue.threads))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::large::LargeRevision;
 use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
+use crate::mutex::lock;
 
 /// The most deliveries that may wait in one stream's inbox. The limit is raised by one for each watch on the
 /// stream.
@@ -112,7 +113,7 @@ impl Inbox {
     }
 
     pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("no code panics while it holds this lock")
+        lock(&self.queue)
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::history::Changed;
 use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 use crate::memory::fair_queue::{FairQueue, Flow};
+use crate::mutex::lock;
 use crate::mvcc::encoding::ChangeId;
 
 /// Time after which a watch stops waiting for memory and reads the history again, so that it notices a
@@ -103,7 +104,7 @@ impl Reservations {
             return Some(own);
         }
         let name = (last.at, last.shared_bytes(), recipient.is_slow);
-        let mut joinable = self.joinable.lock().expect("no code panics while it holds this lock");
+        let mut joinable = lock(&self.joinable);
         joinable.retain(|_, other| other.upgrade().is_some_and(|other| !matches!(other.peek(), Some(None))));
         let reservation = joinable.get(&name).and_then(WeakShared::upgrade).unwrap_or(own);
         joinable.extend(reservation.downgrade().map(|weak| (name, weak)));

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 
+use crate::mutex::lock;
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Slice;
@@ -58,7 +59,7 @@ impl SharedBytes {
     fn share(&self, name: Name, part: Cow<'_, [u8]>) -> Bytes {
         // Hold the lock while copying, so that two readers cannot each make a copy. The memory budget is
         // charged for only one.
-        let mut copies = self.0.lock().expect("no code panics while it holds this lock");
+        let mut copies = lock(&self.0);
         let known = copies.get(&name).and_then(Weak::upgrade);
         // Compare the bytes before sharing the known copy: after a restore, the same change ID can refer to a
         // different row.

@@ -11,6 +11,7 @@ use aspen_access::AccessList;
 use aspen_access::log_throttle::UNAUTHENTICATED_LOG_INTERVAL_MS;
 use aspen_model::PublicKey;
 use aspen_store::metadata::Metadata;
+use aspen_store::mutex::lock;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
 
 use crate::network::address_book::AddressBook;
@@ -45,7 +46,7 @@ impl AllowedKeys {
     }
 
     pub(crate) fn set_lost(&self, keys: Vec<PublicKey>) {
-        *self.lost.lock().expect("no code panics while it holds this lock") = keys;
+        *lock(&self.lost) = keys;
     }
 
     /// Whether `key` may use the node-to-node protocol `alpn`. The protocols of the control plane are only
@@ -62,7 +63,7 @@ impl AllowedKeys {
     pub(crate) fn knows(&self, key: &PublicKey) -> bool {
         self.book.admitted(key).is_some()
             || self.access.client_with_key(key).is_some()
-            || self.lost.lock().expect("no code panics while it holds this lock").contains(key)
+            || lock(&self.lost).contains(key)
     }
 }
 
@@ -88,7 +89,7 @@ impl RejectionLog {
     /// and otherwise whether the key was logged before.
     fn note_attempt(&self, key: PublicKey) -> Option<Call> {
         let interval = Duration::from_millis(UNAUTHENTICATED_LOG_INTERVAL_MS);
-        let mut logged = self.0.lock().expect("no code panics while it holds this lock");
+        let mut logged = lock(&self.0);
         if logged.len() >= REJECTED_KEYS_MAX_COUNT {
             logged.retain(|_, at| at.elapsed() < interval);
         }

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock;
 use iroh::endpoint::Connection;
 use iroh::{Endpoint, TransportAddr};
 use tokio::sync::watch;
@@ -77,7 +78,7 @@ impl ObservedAddresses {
     /// outdated. `is_current` must say whether a member can still update its report. The reports of those
     /// that cannot are then dropped.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
-        let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
+        let mut reports = lock(&self.reports);
         let mut seen = self.seen.borrow().clone();
         let is_new = !reports.values().any(|known| *known == addr);
         let is_bound = self.endpoint.bound_sockets().iter().any(|own| own.port() == addr.port());
@@ -99,7 +100,7 @@ impl ObservedAddresses {
     /// with a peer's addresses, because iroh never dials an address of its own, and a provider can give this
     /// router's former address to the peer's router. `is_current` is as for `note`.
     pub(crate) fn give_up(&self, addresses: &[SocketAddr], is_current: impl Fn(NodeId) -> bool) {
-        let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
+        let mut reports = lock(&self.reports);
         reports.retain(|node_id, addr| !addresses.contains(addr) || is_current(*node_id));
         let external = choose(&reports);
         self.seen

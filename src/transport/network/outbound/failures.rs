@@ -2,8 +2,10 @@
 //! certificate.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+use aspen_store::mutex::lock;
 
 use crate::network::cause::Cause;
 
@@ -45,7 +47,7 @@ impl Failures {
     /// Records the result of a connection step for `host`, replacing the previous one. A `cause` of `None`
     /// means success.
     pub(crate) fn note(&self, host: &str, step: Step, cause: Option<Cause>) {
-        let mut results = self.lock();
+        let mut results = lock(&self.0);
         results.insert((bare(host).to_owned(), step), (Instant::now(), cause));
         if results.len() > RESULTS_MAX_COUNT {
             let oldest = results.iter().min_by_key(|(_, (at, _))| *at).map(|(key, _)| key.clone());
@@ -56,7 +58,7 @@ impl Failures {
     /// Records a step as failed because it is taking too long. If the step's previous attempt failed, that
     /// attempt's cause is kept instead of `cause`, because it is more specific.
     pub(super) fn note_stalled(&self, host: &str, step: Step, cause: Cause) {
-        let last = self.lock().get(&(bare(host).to_owned(), step)).and_then(|(_, last)| last.clone());
+        let last = lock(&self.0).get(&(bare(host).to_owned(), step)).and_then(|(_, last)| last.clone());
         self.note(host, step, last.or(Some(cause)));
     }
 
@@ -71,11 +73,11 @@ impl Failures {
     /// Returns why the last connection to `host` and `port` bypassed the proxy, or `None` if it did not.
     /// Unlike other results, this one does not expire, because the connection stays open.
     pub(crate) fn bypass(&self, host: &str, port: u16) -> Option<Cause> {
-        self.lock().get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
+        lock(&self.0).get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
     }
 
     fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Cause> {
-        let results = self.lock();
+        let results = lock(&self.0);
         // A failed name lookup is not reported for a host that is reached through a proxy, because the proxy
         // resolves the name itself.
         let is_proxied = |host: &str| {
@@ -88,10 +90,6 @@ impl Failures {
             .filter(|(_, (at, _))| at.elapsed() < Duration::from_millis(FAILURE_KEPT_MS))
             .filter_map(|(_, (_, cause))| cause.clone())
             .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Results> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_proxy::lookup;
+use aspen_store::mutex::lock;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use iroh::dns::{BoxIter, DNS_TIMEOUT, DnsError, DnsResolver, Resolver, TxtRecordData};
@@ -44,9 +45,9 @@ impl SystemResolver {
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             return Ok(vec![ip]);
         }
-        let lookup = self.lock().entry(host.to_owned()).or_insert_with(|| start(host)).clone();
+        let lookup = lock(&self.running).entry(host.to_owned()).or_insert_with(|| start(host)).clone();
         let result = lookup.clone().await;
-        self.lock().retain(|_, running| !running.ptr_eq(&lookup));
+        lock(&self.running).retain(|_, running| !running.ptr_eq(&lookup));
         result
     }
 
@@ -83,10 +84,6 @@ impl SystemResolver {
             let ips = resolver.lookup_relay(&host).await.map_err(AnyError::from)?;
             Ok(Box::new(ips.into_iter().filter_map(pick)) as BoxIter<T>)
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Lookup>> {
-        self.running.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -20,11 +20,12 @@
 //!   datagrams.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
 use aspen_membership::application::returns_to_vote;
+use aspen_store::mutex::lock;
 use aspen_store::state::StateReader;
 use futures::future::BoxFuture;
 use hyper::HeaderMap;
@@ -131,20 +132,16 @@ impl AccessControl for RelayAccess {
     }
 
     fn on_disconnect(&self, _: EndpointId, connection_id: ConnectionId) {
-        let mut clients = self.clients();
+        let mut clients = lock(&self.clients);
         clients.remove(&connection_id);
         count(&clients);
     }
 }
 
 impl RelayAccess {
-    fn clients(&self) -> MutexGuard<'_, HashMap<ConnectionId, RelayClient>> {
-        self.clients.lock().expect("no code panics while it holds this lock")
-    }
-
     /// Registers a client's connection. Returns false if the limit is reached.
     fn seat(&self, connection_id: ConnectionId, client: RelayClient) -> bool {
-        let mut clients = self.clients();
+        let mut clients = lock(&self.clients);
         if clients.len() >= RELAY_CLIENTS_MAX_COUNT {
             return false;
         }
@@ -200,7 +197,7 @@ impl RelayAccess {
                 _ = ticks.tick() => {}
                 changed = changes.changed() => changed.expect("this holds the book"),
             }
-            let mut refused = self.clients().clone();
+            let mut refused = lock(&self.clients).clone();
             refused.retain(|_, client| !self.admits(client));
             refused_since.retain(|connection_id, _| refused.contains_key(connection_id));
             for (connection_id, client) in &refused {
@@ -210,7 +207,7 @@ impl RelayAccess {
                 }
                 let peer = client.id.fmt_short();
                 tracing::info!(%peer, "the relay disconnects {peer}, which is no longer admitted");
-                service.clients().disconnect(client.id, Some(*connection_id));
+                lock(&service.clients).disconnect(client.id, Some(*connection_id));
             }
         }
     }

@@ -6,12 +6,13 @@
 //! ends the series. A refusal is logged again if its reason changes.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use aspen_membership::lineage::testimony::Stage;
 use aspen_model::NodeId;
 use aspen_service::doctor::Occupant;
+use aspen_store::mutex::lock;
 use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
 
 use crate::wire::messages::Refusal;
@@ -243,7 +244,7 @@ impl Failures {
     /// entry. Logs a warning for each new kind of failure. If `target` rejects this node as unknown, the
     /// warning is delayed by `REJECTION_LOGGED_AFTER_MS`.
     pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
-        let mut failures = self.lock();
+        let mut failures = lock(&self.0);
         let before = failures.remove(&target);
         let Some(error) = failure else {
             if before.is_some_and(|before| !before.logged.is_empty()) {
@@ -282,7 +283,7 @@ impl Failures {
 
     /// Records a failed dial without logging it, for a failure whose cause is already known.
     pub(crate) fn note_expected(&self, target: NodeId, error: &LinkError) {
-        let mut failures = self.lock();
+        let mut failures = lock(&self.0);
         let logged = BTreeSet::new();
         let failure = failures.entry(target).or_insert_with(|| Failure {
             since: Instant::now(),
@@ -297,7 +298,7 @@ impl Failures {
     /// accepted. One refusal is kept: a `LinkError::Unfit` in which the peer declared this node unfit. The
     /// peer's judgement stands whichever side dials.
     pub(crate) fn note_met(&self, peer: NodeId) {
-        let mut failures = self.lock();
+        let mut failures = lock(&self.0);
         let is_over = |failure: &Failure| match &failure.last {
             LinkError::Unfit { node_id, .. } => *node_id == peer,
             other => other.is_refusal(),
@@ -310,7 +311,7 @@ impl Failures {
     /// Returns the reason why the node `node_id` must not take part in the cluster, if a recent dial has
     /// revealed one. The reason is that the node has lost data, or that its binary is too old.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
-        self.lock().values().find_map(|failure| match &failure.last {
+        lock(&self.0).values().find_map(|failure| match &failure.last {
             LinkError::Unfit { node_id: unfit, reason, .. }
                 if *unfit == node_id && failure.last_at.elapsed() < UNFIT_FOR =>
             {
@@ -321,23 +322,19 @@ impl Failures {
     }
 
     pub(crate) fn of(&self, target: NodeId) -> Option<String> {
-        self.lock().get(&target).map(|failure| failure.last.to_string())
+        lock(&self.0).get(&target).map(|failure| failure.last.to_string())
     }
 
     /// Returns how long a node has been unreachable. Returns `None` if the last dial reached it, even if it
     /// refused.
     pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
-        let failures = self.lock();
+        let failures = lock(&self.0);
         failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())
     }
 
     /// Returns the error and time of the last dial to `target`, or `None` if no failure is on record.
     pub(crate) fn last(&self, target: NodeId) -> Option<(LinkError, Instant)> {
-        self.lock().get(&target).map(|failure| (failure.last.clone(), failure.last_at))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Failure>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        lock(&self.0).get(&target).map(|failure| (failure.last.clone(), failure.last_at))
     }
 }
 
@@ -357,7 +354,7 @@ mod tests {
 
     /// Has it failed for so long.
     fn make_older(failures: &Failures, ms: u64) {
-        failures.lock().get_mut(&PEER).unwrap().since -= Duration::from_millis(ms);
+        lock(&failures.0).get_mut(&PEER).unwrap().since -= Duration::from_millis(ms);
     }
 
     #[test]
@@ -411,16 +408,16 @@ mod tests {
         let failures = Failures::default();
         let refused = LinkError::Refused("closed by peer".to_owned(), RefusalCause::UnknownKey);
         failures.note(PEER, Some(&refused));
-        assert!(failures.lock()[&PEER].logged.is_empty());
+        assert!(lock(&failures.0)[&PEER].logged.is_empty());
         make_older(&failures, REJECTION_LOGGED_AFTER_MS);
         failures.note(PEER, Some(&refused));
-        assert!(failures.lock()[&PEER].logged.contains(&FailureKind::Refused));
+        assert!(lock(&failures.0)[&PEER].logged.contains(&FailureKind::Refused));
     }
 
     #[test]
     fn each_kind_of_failure_is_logged_once_and_a_rejection_only_if_it_lasts() {
         let failures = Failures::default();
-        let logged = || failures.lock()[&PEER].logged.iter().copied().collect::<Vec<_>>();
+        let logged = || lock(&failures.0)[&PEER].logged.iter().copied().collect::<Vec<_>>();
         failures.note(PEER, Some(&rejected()));
         assert_eq!(logged(), []);
         make_older(&failures, REJECTION_LOGGED_AFTER_MS);

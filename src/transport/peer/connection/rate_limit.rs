@@ -22,12 +22,13 @@
 //!   applies to the sources of admitted callers.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 pub(super) use aspen_access::connection_limit::Source;
 use aspen_access::connection_limit::{ConnectionLimit, Slot};
 pub(super) use aspen_access::log_throttle::LogThrottle;
+use aspen_store::mutex::lock;
 use iroh::endpoint::IncomingAddr;
 
 /// The most concurrent handshakes, apart from those that are reserved for known nodes.
@@ -164,7 +165,7 @@ impl RateLimit {
     }
 
     fn has_enough_of(&self, source: Source, now: Instant) -> bool {
-        let budgets = self.lock();
+        let budgets = lock(&self.budgets);
         let of_source = budgets.sources.get(&source).is_some_and(|debt| {
             debt.is_above(now, UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, UNAUTHENTICATED_SOURCE_INTERVAL_MS)
         });
@@ -176,7 +177,7 @@ impl RateLimit {
     /// Charges one unauthenticated handshake to two rate limit budgets: the one for `source`, and the one
     /// shared by all sources.
     pub(crate) fn note_unauthenticated(&self, source: Source, now: Instant) {
-        let mut budgets = self.lock();
+        let mut budgets = lock(&self.budgets);
         budgets.all.add(now, UNAUTHENTICATED_INTERVAL_MS);
         if budgets.sources.len() >= REMEMBERED_SOURCES_MAX_COUNT {
             budgets.sources.retain(|_, debt| debt.0 > now);
@@ -191,7 +192,7 @@ impl RateLimit {
     /// Records that a caller from `source` was admitted, which exempts that source from the budget shared by
     /// all sources. Does nothing once `REMEMBERED_SOURCES_MAX_COUNT` sources are exempt.
     pub(crate) fn note_admitted(&self, source: Source) {
-        let mut budgets = self.lock();
+        let mut budgets = lock(&self.budgets);
         if budgets.admitted.len() < REMEMBERED_SOURCES_MAX_COUNT {
             budgets.admitted.insert(source);
         }
@@ -200,11 +201,7 @@ impl RateLimit {
     /// Counts a connection that the rate limit has refused. If a log line is due, returns the number of
     /// refusals since the last line.
     pub(crate) fn note_refusal(&self, now: Instant) -> Option<u64> {
-        self.lock().log_throttle.note(now)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Budgets> {
-        self.budgets.lock().expect("no code panics while it holds this lock")
+        lock(&self.budgets).log_throttle.note(now)
     }
 }
 
@@ -260,7 +257,7 @@ mod tests {
             source(1_000_000),
             now + Duration::from_millis(UNAUTHENTICATED_INTERVAL_MS)
         ));
-        let sources = gate.lock().sources.len();
+        let sources = lock(&gate.budgets).sources.len();
         assert!(sources <= REMEMBERED_SOURCES_MAX_COUNT, "{sources}");
     }
 

@@ -14,6 +14,7 @@ use aspen_model::{ClusterError, NodeId, limits};
 use aspen_raft::forward::{
     ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder, SMALL_WRITE_MAX_BYTES,
 };
+use aspen_store::mutex::lock;
 use async_trait::async_trait;
 use futures::Stream;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
@@ -110,23 +111,19 @@ struct LeaderStreams(Mutex<HashMap<StreamKey, (LeaderStream, u64)>>);
 
 impl LeaderStreams {
     fn open_to(&self, key: StreamKey, replacements: u64) -> Option<LeaderStream> {
-        usable(self.lock().get(&key), replacements)
+        usable(lock(&self.0).get(&key), replacements)
     }
 
     /// Returns the stored stream for `key` if it is usable, because another task may have just opened it.
     /// Otherwise calls `open`, and stores the new stream. The caller has just checked that the connection is
     /// open.
     fn open(&self, key: StreamKey, replacements: u64, open: impl FnOnce() -> LeaderStream) -> LeaderStream {
-        let mut streams = self.lock();
+        let mut streams = lock(&self.0);
         usable(streams.get(&key), replacements).unwrap_or_else(|| {
             let stream = open();
             streams.insert(key, (stream.clone(), replacements));
             stream
         })
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<StreamKey, (LeaderStream, u64)>> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 

@@ -17,10 +17,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::{AuthError, PublicKey};
+use aspen_store::mutex::lock;
 use iroh::endpoint::{IncomingZeroRttConnection, VarInt};
 
 use crate::network::endpoint::NodeEndpoint;
@@ -81,7 +82,7 @@ impl Screening {
         let key = connection.peer_identity().and_then(|_| connection.remote_id().ok());
         let Some((alpn, key)) = connection.alpn().zip(key) else { return false };
         let key = public_key(&key);
-        if self.endpoint.allowed_keys.knows(&key) || self.screened_keys().contains(&key) {
+        if self.endpoint.allowed_keys.knows(&key) || lock(&self.screened_keys).contains(&key) {
             return true;
         }
         let Protocol { proof, unadmitted_max_bytes: max_bytes, .. } = *Protocol::accepted(&alpn);
@@ -120,7 +121,7 @@ impl Screening {
             }
         };
         let Some((code, reason)) = refusal else {
-            let mut screened_keys = self.screened_keys();
+            let mut screened_keys = lock(&self.screened_keys);
             screened_keys.truncate(SCREENED_KEYS_MAX_COUNT - 1);
             screened_keys.push_front(key);
             connection.close(VarInt::from_u32(BUSY), b"the key is noted: try again");
@@ -176,9 +177,5 @@ impl Screening {
             Some(false) => Some((REFUSED, AuthError::NotAdmitted.to_string())),
             None => Some((BUSY, "the key could not be checked; the node may have no quorum".to_owned())),
         }
-    }
-
-    fn screened_keys(&self) -> MutexGuard<'_, VecDeque<PublicKey>> {
-        self.screened_keys.lock().expect("no code panics while it holds this lock")
     }
 }

@@ -17,6 +17,7 @@ use aspen_raft::consensus::observe;
 use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_service::replica::Replica;
+use aspen_store::mutex::lock;
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -229,6 +230,6 @@ impl SplitWatch {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Watch> {
-        self.watch.lock().expect("no code panics while it holds this lock")
+        lock(&self.watch)
     }
 }

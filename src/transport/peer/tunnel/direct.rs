@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use aspen_model::{ClusterId, NodeId, Peer, PublicKey, limits};
+use aspen_store::mutex::lock;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
@@ -106,7 +107,7 @@ impl DirectEndpoint {
     }
 
     fn slot(&self, key: PublicKey) -> Slot {
-        self.slots.lock().expect("no code panics while it holds this lock").entry(key).or_default().clone()
+        lock(&self.slots).entry(key).or_default().clone()
     }
 
     async fn dial(&self, peer: &Peer) -> Result<Member, Trouble> {

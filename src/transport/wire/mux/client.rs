@@ -12,10 +12,11 @@
 //!   stream. Any other request without an answer may have been delivered.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use aspen_model::NodeId;
 use aspen_raft::forward::ForwardError;
+use aspen_store::mutex::lock;
 use iroh::endpoint::{RecvStream, SendStream};
 use irpc::RpcMessage;
 use irpc::channel::mpsc as wire;
@@ -86,12 +87,6 @@ impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
 /// The callers that wait for an answer, by the number of their request.
 struct Waiting<A>(Mutex<HashMap<u64, oneshot::Sender<Result<A, ForwardError>>>>);
 
-impl<A> Waiting<A> {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Result<A, ForwardError>>>> {
-        self.0.lock().expect("no code panics while it holds this lock")
-    }
-}
-
 /// Sends the queued requests and delivers their answers until the connection ends. Then returns an error to
 /// each caller that still waits.
 async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
@@ -109,7 +104,7 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
         Err(reason) => reason,
     };
     queue.close();
-    for (_, waiter) in waiting.lock().drain() {
+    for (_, waiter) in lock(&waiting.0).drain() {
         waiter.send(Err(ForwardError::NoAnswer { node_id, reason: reason.clone() })).ok();
     }
     while queue.recv_many(&mut taken, FORWARD_BATCH_MAX_COUNT).await > 0 {}
@@ -144,7 +139,7 @@ async fn send_all<Q: RpcMessage + Payload, A>(
             let count = taken.iter().take_while(fits).count();
             let batch = taken.drain(..count).map(|Queued { request, answer }| {
                 number += 1;
-                waiting.lock().insert(number, answer);
+                lock(&waiting.0).insert(number, answer);
                 (number, request)
             });
             if let Err(error) = send_message(requests, Numbered(batch.collect())).await {
@@ -166,7 +161,7 @@ async fn receive_all<A: RpcMessage>(
             Ok(None) => return "it ended the stream".to_owned(),
             Err(error) => return format!("{error:#}"),
         };
-        let mut waiting = waiting.lock();
+        let mut waiting = lock(&waiting.0);
         for (number, answer) in batch {
             if let Some(waiter) = waiting.remove(&number) {
                 waiter.send(Ok(answer)).ok();

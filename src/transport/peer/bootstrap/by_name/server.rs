@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::PublicKey;
+use aspen_store::mutex::lock;
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, IncomingZeroRttConnection, SendStream, VarInt};
 use tokio::time::timeout;
@@ -56,8 +57,7 @@ impl NameServer {
         let binding = Binding::of(connection);
         let Some(line) = binding.proved_line(&self.secret, &request.proof, Role::Caller) else {
             connection.close(VarInt::from_u32(WRONG_SECRET), SECRET_DIFFERS.as_bytes());
-            let due =
-                self.refusals.lock().expect("no code panics while it holds this lock").note(Instant::now());
+            let due = lock(&self.refusals).note(Instant::now());
             if let Some(count) = due {
                 tracing::warn!(%key, count, "rejected a node that has a different cluster secret");
             }
