@@ -6,7 +6,7 @@
 # build that already has the newest cluster version, the downgrade window and the rise are not tested. From a release
 # before 0.1.3, no member is wiped.
 #
-#   tests/e2e/upgrade/run.sh              from 0.1.7, which it builds from git's history in the target directory
+#   tests/e2e/upgrade/run.sh              from 0.1.8, which it builds from git's history in the target directory
 #   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as d3cc058 (release 0.1.3)
 #   tests/e2e/upgrade/run.sh DIRECTORY    from the aspen-node in this directory
 #
@@ -14,7 +14,7 @@
 # they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-from="${1:-6f9cbf0}"
+from="${1:-e13a636f}"
 [[ ! -d $from ]] || from="$(realpath "$from")"
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 

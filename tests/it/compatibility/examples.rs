@@ -63,6 +63,10 @@ const DIFFERENCES: &[Difference] = &[
     Difference {
         release: "0.1.7", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
     },
+    Difference { release: "0.1.8", documented: r#""cluster_version":6"#, today: r#""cluster_version":…"# },
+    Difference {
+        release: "0.1.8", documented: r#""supports_version":6"#, today: r#""supports_version":…"#
+    },
 ];
 
 /// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is

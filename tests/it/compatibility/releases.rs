@@ -6,10 +6,12 @@
 //! in etcd's format. From release 0.1.3 on, each also has a backup chain, and its data has compressed values
 //! and times of revisions. From release 0.1.4 on, each also has an export, its backups are compressed, and
 //! its log has a lineage. Releases 0.1.5 to 0.1.7 have the same formats, but openraft 0.10.2 and redb 5
-//! wrote them.
+//! wrote them. Release 0.1.8 adds authors, two clients, and a file of contexts.
 
+mod authors;
 mod backup;
 mod chain;
+mod contexts;
 mod export;
 mod upgrade;
 
@@ -56,6 +58,7 @@ fn expected_of(release: &str, file: &str) -> Value {
         "0.1.5" => ("94f16037-7041-44ee-ae41-0041ea2d9cde", 5),
         "0.1.6" => ("a4e23c3e-decc-43a0-b006-d5bf22ba4e00", 5),
         "0.1.7" => ("546be376-88a1-4edc-ae7c-05ba5471ecb6", 5),
+        "0.1.8" => ("e38071ad-6403-437b-9a02-ce2dbd42e755", 6),
         _ => panic!("the cluster of {release} is not listed"),
     };
     let mut expected = read_json(&format!("{release}/{file}"));
@@ -69,7 +72,17 @@ fn expected_of(release: &str, file: &str) -> Value {
     expected["roles"] = json!({ "reader": [{ "permType": "READ", "key": "key/", "range_end": "key0" }] });
     expected["auth_enabled"] = json!(false);
     expected["clients"] = json!([]);
+    // The samples with authors have two clients, so that revisions have different authors.
+    if cluster_version >= 6 {
+        expected["clients"] = json!([client_of_app("cleaner"), client_of_app("deploy")]);
+    }
     expected
+}
+
+/// A client with a token for the prefix `app/`, as `GET /clients` lists it.
+fn client_of_app(name: &str) -> Value {
+    let permissions = json!({ "roles": [], "prefixes": ["app/"], "ranges": [], "read_only": false });
+    json!({ "name": name, "rights": permissions, "public_key": null, "ticket_expires_at_ms": null })
 }
 
 fn output_of(command: &mut Command) -> String {
@@ -378,6 +391,16 @@ fn the_data_directory_of_a_stopped_0_1_7_opens_intact() {
 #[test]
 fn the_data_directory_of_a_killed_0_1_7_opens_intact() {
     assert_opens_with_times("0.1.7/data-dir-killed.tar.gz", &expected_of("0.1.7", "expected-killed.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_stopped_0_1_8_opens_intact() {
+    assert_opens_with_times("0.1.8/data-dir.tar.gz", &expected_of("0.1.8", "expected.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_killed_0_1_8_opens_intact() {
+    assert_opens_with_times("0.1.8/data-dir-killed.tar.gz", &expected_of("0.1.8", "expected-killed.json"));
 }
 
 #[test]

@@ -13,6 +13,7 @@ const RELEASES: &[(&str, &str)] = &[
     ("0.1.5", "5da5aa8"),
     ("0.1.6", "26c09ae"),
     ("0.1.7", "6f9cbf0"),
+    ("0.1.8", "e13a636f"),
 ];
 
 /// The commit of a release.

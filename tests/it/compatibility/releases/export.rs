@@ -47,3 +47,8 @@ fn an_export_of_0_1_6_is_imported_and_exported_again() {
 fn an_export_of_0_1_7_is_imported_and_exported_again() {
     assert_imports_and_exports_again("0.1.7");
 }
+
+#[test]
+fn an_export_of_0_1_8_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("0.1.8");
+}

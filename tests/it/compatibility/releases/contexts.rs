@@ -1,0 +1,34 @@
+//! The file of contexts that a release has saved is read, and changed without a loss.
+//!
+//! No command here may contact a node, because the addresses in the file belong to no test.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::{fixture, output_of, read_json};
+use crate::support::programs;
+
+#[test]
+fn the_contexts_of_0_1_8_are_listed_and_outlast_a_change() {
+    let home = tempfile::tempdir().unwrap();
+    let directory = home.path().join(".config/aspen");
+    let file = directory.join("contexts.json");
+    fs::create_dir_all(&directory).unwrap();
+    fs::copy(fixture("0.1.8/contexts.json"), &file).unwrap();
+    let context =
+        |words: &[&str]| output_of(programs::aspen().env("HOME", home.path()).arg("context").args(words));
+
+    let mut expected = read_json("0.1.8/contexts.json");
+    assert_eq!(serde_json::from_str::<Value>(&context(&["list", "--json"])).unwrap(), expected);
+    let table = context(&["list"]);
+    let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|row| row.split_whitespace().collect()).collect();
+    assert_eq!(rows.len(), 2, "{table}");
+    assert_eq!(rows[0], ["home", "https://berlin.example.com:4600", "-"]);
+    assert_eq!(rows[1], ["*", "work", "http://127.0.0.1:4611,http://127.0.0.1:4612", "-"]);
+
+    // The release refuses a field that it does not know, so a further one would break a downgrade.
+    context(&["use", "home"]);
+    expected["current"] = json!("home");
+    assert_eq!(serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap(), expected);
+}
