@@ -17,9 +17,9 @@ use aspen_model::{
 };
 use aspen_raft::backend::{BackupStream, ClusterController, KeyValueStore, NodeAgents};
 use aspen_store::mvcc::logged::LoggedRequest;
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::server::connection;
@@ -110,36 +110,41 @@ impl FakeStore {
     }
 }
 
-#[async_trait]
 impl KeyValueStore for FakeStore {
-    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError> {
-        self.begin().await;
-        (self.on_write)(logged.request).map(WriteReply::from)
+    fn write(&self, logged: LoggedRequest) -> BoxFuture<'_, Result<WriteReply, KvError>> {
+        Box::pin(async move {
+            self.begin().await;
+            (self.on_write)(logged.request).map(WriteReply::from)
+        })
     }
 
-    async fn read(&self, _: RangeRequest) -> Result<ReadReply, KvError> {
-        self.begin().await;
-        match &self.reads {
-            Reads::Find(kv) => Ok(ReadReply {
-                revision: Revision(7),
-                range: RangeResponse { kvs: vec![kv.clone()], ..RangeResponse::default() },
-                staleness: None,
-                share: Default::default(),
-            }),
-            Reads::Fail(error) => Err(error.clone()),
-        }
-    }
-
-    async fn backup(&self, origin: BackupOrigin, _: u32) -> Result<BackupStream, KvError> {
-        self.begin().await;
-        match &self.reads {
-            Reads::Find(kv) => {
-                let text = format!("{} of node {}", kv.mod_revision, origin.node_id);
-                let pieces = [Ok(Bytes::from(text)), Err(std::io::Error::other("the disk is gone"))];
-                Ok(futures::stream::iter(pieces).boxed())
+    fn read(&self, _: RangeRequest) -> BoxFuture<'_, Result<ReadReply, KvError>> {
+        Box::pin(async move {
+            self.begin().await;
+            match &self.reads {
+                Reads::Find(kv) => Ok(ReadReply {
+                    revision: Revision(7),
+                    range: RangeResponse { kvs: vec![kv.clone()], ..RangeResponse::default() },
+                    staleness: None,
+                    share: Default::default(),
+                }),
+                Reads::Fail(error) => Err(error.clone()),
             }
-            Reads::Fail(error) => Err(error.clone()),
-        }
+        })
+    }
+
+    fn backup(&self, origin: BackupOrigin, _: u32) -> BoxFuture<'_, Result<BackupStream, KvError>> {
+        Box::pin(async move {
+            self.begin().await;
+            match &self.reads {
+                Reads::Find(kv) => {
+                    let text = format!("{} of node {}", kv.mod_revision, origin.node_id);
+                    let pieces = [Ok(Bytes::from(text)), Err(std::io::Error::other("the disk is gone"))];
+                    Ok(futures::stream::iter(pieces).boxed())
+                }
+                Reads::Fail(error) => Err(error.clone()),
+            }
+        })
     }
 }
 
@@ -189,47 +194,57 @@ impl FakeCluster {
     }
 }
 
-#[async_trait]
 impl ClusterController for FakeCluster {
-    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        Err(ClusterError::AlreadyInitialized { node_id: NodeId(1) })
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(async move { Err(ClusterError::AlreadyInitialized { node_id: NodeId(1) }) })
     }
 
-    async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError> {
-        let learners = BTreeSet::from([peer.node_id]);
-        Ok(MembershipChanged { voters: BTreeSet::from([NodeId(1)]), learners, log_index: 11 })
+    fn add_learner(&self, peer: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            let learners = BTreeSet::from([peer.node_id]);
+            Ok(MembershipChanged { voters: BTreeSet::from([NodeId(1)]), learners, log_index: 11 })
+        })
     }
 
-    async fn issue_ticket(&self, _: SecretHash, ttl_ms: u64, _: u32) -> Result<u64, ClusterError> {
-        Ok(ttl_ms)
+    fn issue_ticket(&self, _: SecretHash, ttl_ms: u64, _: u32) -> BoxFuture<'_, Result<u64, ClusterError>> {
+        Box::pin(async move { Ok(ttl_ms) })
     }
 
-    async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError> {
-        Ok(vec![OutstandingTicket { id: ticket_id(), expires_at_ms: 7, uses_left: 2 }])
+    fn tickets(&self) -> BoxFuture<'_, Result<Vec<OutstandingTicket>, ClusterError>> {
+        Box::pin(
+            async move { Ok(vec![OutstandingTicket { id: ticket_id(), expires_at_ms: 7, uses_left: 2 }]) },
+        )
     }
 
-    async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClusterError> {
-        if id == ticket_id() { Ok(()) } else { Err(ClusterError::UnknownTicket { id }) }
+    fn revoke_ticket(&self, id: TicketId) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(
+            async move { if id == ticket_id() { Ok(()) } else { Err(ClusterError::UnknownTicket { id }) } },
+        )
     }
 
-    async fn replace(&self, old: NodeId, _: Peer) -> Result<MembershipChanged, ClusterError> {
-        Err(ClusterError::UnknownNode { node_id: old })
+    fn replace(&self, old: NodeId, _: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move { Err(ClusterError::UnknownNode { node_id: old }) })
     }
 
-    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
-        Ok(FinalizedForm { cluster_version: ClusterVersion::FIRST, raised: false })
+    fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FinalizedForm, ClusterError>> {
+        Box::pin(async move { Ok(FinalizedForm { cluster_version: ClusterVersion::FIRST, raised: false }) })
     }
 
-    async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {
-        Ok(to.unwrap_or(NodeId(1)))
+    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move { Ok(to.unwrap_or(NodeId(1))) })
     }
 
-    async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
-        let voters = change.voters.unwrap_or_default();
-        match voters.iter().find(|node_id| node_id.0 > 2) {
-            Some(&node_id) => Err(ClusterError::UnknownNode { node_id }),
-            None => Ok(MembershipChanged { voters, learners: BTreeSet::new(), log_index: 12 }),
-        }
+    fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            let voters = change.voters.unwrap_or_default();
+            match voters.iter().find(|node_id| node_id.0 > 2) {
+                Some(&node_id) => Err(ClusterError::UnknownNode { node_id }),
+                None => Ok(MembershipChanged { voters, learners: BTreeSet::new(), log_index: 12 }),
+            }
+        })
     }
 
     fn status(&self) -> Status {
@@ -250,7 +265,6 @@ fn ticket_id() -> TicketId {
 #[derive(Default)]
 pub(crate) struct FakePeers(Mutex<Vec<Peer>>);
 
-#[async_trait]
 impl PeerExchange for FakePeers {
     fn ticket(&self) -> String {
         "node-1".to_owned()
@@ -281,9 +295,11 @@ impl PeerExchange for FakePeers {
         Some(("join-1".to_owned(), SecretHash([1; 32])))
     }
 
-    async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError> {
-        self.0.lock().unwrap().extend(peers);
-        Ok(())
+    fn add_peers(&self, peers: Vec<Peer>) -> BoxFuture<'_, Result<(), PeerError>> {
+        Box::pin(async move {
+            self.0.lock().unwrap().extend(peers);
+            Ok(())
+        })
     }
 }
 
@@ -292,19 +308,20 @@ impl PeerExchange for FakePeers {
 #[derive(Default)]
 pub(crate) struct FakeAgents(pub(crate) Mutex<Option<Result<AgentReply, AgentError>>>);
 
-#[async_trait]
 impl NodeAgents for FakeAgents {
-    async fn overview(&self) -> Vec<MemberView> {
-        vec![MemberView::without_report(NodeId(2), Some(7), "it is gone".to_owned())]
+    fn overview(&self) -> BoxFuture<'_, Vec<MemberView>> {
+        Box::pin(async move { vec![MemberView::without_report(NodeId(2), Some(7), "it is gone".to_owned())] })
     }
 
-    async fn diagnose(&self, _: Duration) -> Result<aspen_model::status::Diagnosis, AgentError> {
-        Err(AgentError::UnsupportedByBackend { backend: "fake".to_owned() })
+    fn diagnose(&self, _: Duration) -> BoxFuture<'_, Result<aspen_model::status::Diagnosis, AgentError>> {
+        Box::pin(async move { Err(AgentError::UnsupportedByBackend { backend: "fake".to_owned() }) })
     }
 
-    async fn ask(&self, node_id: NodeId, _: AgentRequest) -> Result<AgentReply, AgentError> {
-        let answer = self.0.lock().unwrap().clone().filter(|_| node_id == NodeId(2));
-        answer.unwrap_or(Err(AgentError::NotAMember { node_id }))
+    fn ask(&self, node_id: NodeId, _: AgentRequest) -> BoxFuture<'_, Result<AgentReply, AgentError>> {
+        Box::pin(async move {
+            let answer = self.0.lock().unwrap().clone().filter(|_| node_id == NodeId(2));
+            answer.unwrap_or(Err(AgentError::NotAMember { node_id }))
+        })
     }
 }
 

@@ -8,8 +8,8 @@ use aspen_model::{BackupOrigin, KvError, RangeRequest, ReadReply, WriteReply};
 use aspen_raft::backend::{BackupStream, KeyValueStore};
 use aspen_raft::fuzz::{self, Seeds};
 use aspen_store::mvcc::logged::LoggedRequest;
-use async_trait::async_trait;
 use axum::Router;
+use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -26,19 +26,20 @@ const STREAM_BYTES: usize = 64 * 1024;
 /// A store that starts from a fresh state for each request.
 struct FreshStore;
 
-#[async_trait]
 impl KeyValueStore for FreshStore {
-    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError> {
-        fuzz::write(logged.request).map(WriteReply::from)
+    fn write(&self, logged: LoggedRequest) -> BoxFuture<'_, Result<WriteReply, KvError>> {
+        Box::pin(async move { fuzz::write(logged.request).map(WriteReply::from) })
     }
 
-    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
-        let (revision, range) = fuzz::read(&request)?;
-        Ok(ReadReply { revision, range, staleness: None, share: Default::default() })
+    fn read(&self, request: RangeRequest) -> BoxFuture<'_, Result<ReadReply, KvError>> {
+        Box::pin(async move {
+            let (revision, range) = fuzz::read(&request)?;
+            Ok(ReadReply { revision, range, staleness: None, share: Default::default() })
+        })
     }
 
-    async fn backup(&self, _: BackupOrigin, _: u32) -> Result<BackupStream, KvError> {
-        Err(KvError::BackupsFull { in_work: 1 })
+    fn backup(&self, _: BackupOrigin, _: u32) -> BoxFuture<'_, Result<BackupStream, KvError>> {
+        Box::pin(async move { Err(KvError::BackupsFull { in_work: 1 }) })
     }
 }
 

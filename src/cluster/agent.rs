@@ -13,7 +13,7 @@ use aspen_service::doctor::Setup;
 use aspen_service::members::RaftCluster;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::hashes::Hashes;
@@ -53,7 +53,6 @@ impl Agent {
 }
 
 /// The process that a node runs in: its settings, logs, metrics and files.
-#[async_trait]
 pub trait Host: Send + Sync + 'static {
     /// The current value of the setting `leader_priority`.
     fn leader_priority(&self) -> u32;
@@ -95,13 +94,13 @@ pub trait Host: Send + Sync + 'static {
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
     /// measurements are in progress.
-    async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm>;
+    fn measure_load(&self, request: TopForm) -> BoxFuture<'_, Option<TopReplyForm>>;
 
     /// The files in the data directory, as a JSON array.
     ///
     /// # Errors
     /// If listing the directory takes longer than `timeout`.
-    async fn files(&self, timeout: Duration) -> Result<Value, String>;
+    fn files(&self, timeout: Duration) -> BoxFuture<'_, Result<Value, String>>;
 }
 
 /// Why a node keeps its log filter. Each string gives the reason.

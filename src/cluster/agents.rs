@@ -21,7 +21,6 @@ use aspen_service::members::reconciler::{Poll, Report};
 use aspen_service::replica::Replica;
 use aspen_service::replica::reports::{Answer, CLOCKS_WAIT_MS, Call};
 use aspen_service::routing::replicated_state::ReplicatedState;
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
@@ -215,84 +214,103 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
     MemberView::without_report(node_id, unreachable_since_ms, reason)
 }
 
-#[async_trait]
 impl NodeAgents for Agents {
-    async fn overview(&self) -> Vec<MemberView> {
-        self.answers(&self.cluster.status(), Duration::ZERO).await.into_iter().map(|(view, _)| view).collect()
+    fn overview(&self) -> BoxFuture<'_, Vec<MemberView>> {
+        Box::pin(async move {
+            self.answers(&self.cluster.status(), Duration::ZERO)
+                .await
+                .into_iter()
+                .map(|(view, _)| view)
+                .collect()
+        })
     }
 
-    async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError> {
-        let began = Instant::now();
-        let mut status = self.cluster.status();
-        let own = status.node_id;
-        let joint_voters = self.cluster.joint_voters();
-        let mut answers = self.answers(&status, max_age).await;
-        // If this node is not a member, `answers` lacks its report. Add that report, because it says why this
-        // node is not a member.
-        if status.members.iter().all(|member| member.node_id != own) {
-            answers.push(self.view(own).await);
-        }
-        // Fill in missing member names. The reports that were just fetched may have supplied names that
-        // `status` lacks.
-        for member in status.base.members.iter_mut().filter(|member| member.name.is_none()) {
-            member.name = self.replica.name_of(member.node_id);
-        }
-        let calls: Vec<_> = answers.iter().map(|(view, _)| self.setup(view)).collect();
-        let setups = join_all(calls).await.into_iter().flatten().collect();
-        let unreachable = answers.iter().filter(|(view, _)| !view.reachable).map(|(view, _)| view.node_id);
-        let occupants = unreachable.filter_map(|id| Some((id, self.actors.lost(id).occupant?))).collect();
-        let diagnose = |quorum| {
-            doctor::diagnose(own, &status.members, &joint_voters, &answers, &occupants, &setups, quorum)
-        };
-        let diagnosis = diagnose(Quorum::Unconfirmed);
-        if diagnosis.is_available {
-            return Ok(diagnosis);
-        }
-        let left = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).saturating_sub(began.elapsed());
-        Ok(diagnose(self.confirm_quorum(left).await))
+    fn diagnose(&self, max_age: Duration) -> BoxFuture<'_, Result<Diagnosis, AgentError>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let mut status = self.cluster.status();
+            let own = status.node_id;
+            let joint_voters = self.cluster.joint_voters();
+            let mut answers = self.answers(&status, max_age).await;
+            // If this node is not a member, `answers` lacks its report. Add that report, because it says why
+            // this node is not a member.
+            if status.members.iter().all(|member| member.node_id != own) {
+                answers.push(self.view(own).await);
+            }
+            // Fill in missing member names. The reports that were just fetched may have supplied names that
+            // `status` lacks.
+            for member in status.base.members.iter_mut().filter(|member| member.name.is_none()) {
+                member.name = self.replica.name_of(member.node_id);
+            }
+            let calls: Vec<_> = answers.iter().map(|(view, _)| self.setup(view)).collect();
+            let setups = join_all(calls).await.into_iter().flatten().collect();
+            let unreachable =
+                answers.iter().filter(|(view, _)| !view.reachable).map(|(view, _)| view.node_id);
+            let occupants = unreachable.filter_map(|id| Some((id, self.actors.lost(id).occupant?))).collect();
+            let diagnose = |quorum| {
+                doctor::diagnose(own, &status.members, &joint_voters, &answers, &occupants, &setups, quorum)
+            };
+            let diagnosis = diagnose(Quorum::Unconfirmed);
+            if diagnosis.is_available {
+                return Ok(diagnosis);
+            }
+            let left = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).saturating_sub(began.elapsed());
+            Ok(diagnose(self.confirm_quorum(left).await))
+        })
     }
 
-    async fn share_chain_progress(&self) {
-        let chain = &self.replica.chain;
-        let timeout = report_timeout(&self.replica.timings);
-        let exchange = |node_id| async move {
-            // Skip members whose build does not support cluster version 5, because they would drop this call
-            // without answering.
-            if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
-                && let Some(actor) = self.actors.control_actor_of(node_id)
+    fn share_chain_progress(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let chain = &self.replica.chain;
+            let timeout = report_timeout(&self.replica.timings);
+            let exchange = |node_id| async move {
+                // Skip members whose build does not support cluster version 5, because they would drop this
+                // call without answering.
+                if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
+                    && let Some(actor) = self.actors.control_actor_of(node_id)
+                {
+                    chain.merge(actor.chain(chain.last(), timeout).await);
+                }
+            };
+            join_all(self.cluster.status().base.members.into_iter().map(|member| exchange(member.node_id)))
+                .await;
+        })
+    }
+
+    fn measure_load<'a>(
+        &'a self,
+        request: &'a TopForm,
+    ) -> BoxFuture<'a, Vec<(NodeId, Option<TopReplyForm>)>> {
+        Box::pin(async move {
+            let timeout = request.duration() + timeout_of(&AgentRequest::Activity);
+            let measure = |node_id| async move {
+                // Skip members whose build does not support cluster version 5, because they would drop this
+                // call without answering.
+                let knows_call = node_id == self.actors.own.node_id()
+                    || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
+                match self.actors.control_actor_of(node_id).filter(|_| knows_call) {
+                    Some(actor) => (node_id, actor.measure_load(request.clone(), timeout).await),
+                    None => (node_id, None),
+                }
+            };
+            join_all(self.cluster.status().base.members.into_iter().map(|member| measure(member.node_id)))
+                .await
+        })
+    }
+
+    fn ask(&self, node_id: NodeId, request: AgentRequest) -> BoxFuture<'_, Result<AgentReply, AgentError>> {
+        Box::pin(async move {
+            if !self.is_member(node_id) {
+                return Err(AgentError::NotAMember { node_id });
+            }
+            if let AgentRequest::SetLogFilter { filter: Some(filter) } = &request
+                && filter.len() > LOG_FILTER_MAX_BYTES
             {
-                chain.merge(actor.chain(chain.last(), timeout).await);
+                let reason = format!("it has more than {LOG_FILTER_MAX_BYTES} bytes");
+                return Err(AgentError::BadLogFilter { filter: filter.chars().take(80).collect(), reason });
             }
-        };
-        join_all(self.cluster.status().base.members.into_iter().map(|member| exchange(member.node_id))).await;
-    }
-
-    async fn measure_load(&self, request: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
-        let timeout = request.duration() + timeout_of(&AgentRequest::Activity);
-        let measure = |node_id| async move {
-            // Skip members whose build does not support cluster version 5, because they would drop this call
-            // without answering.
-            let knows_call = node_id == self.actors.own.node_id()
-                || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
-            match self.actors.control_actor_of(node_id).filter(|_| knows_call) {
-                Some(actor) => (node_id, actor.measure_load(request.clone(), timeout).await),
-                None => (node_id, None),
-            }
-        };
-        join_all(self.cluster.status().base.members.into_iter().map(|member| measure(member.node_id))).await
-    }
-
-    async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {
-        if !self.is_member(node_id) {
-            return Err(AgentError::NotAMember { node_id });
-        }
-        if let AgentRequest::SetLogFilter { filter: Some(filter) } = &request
-            && filter.len() > LOG_FILTER_MAX_BYTES
-        {
-            let reason = format!("it has more than {LOG_FILTER_MAX_BYTES} bytes");
-            return Err(AgentError::BadLogFilter { filter: filter.chars().take(80).collect(), reason });
-        }
-        self.call(node_id, request).await
+            self.call(node_id, request).await
+        })
     }
 }
 

@@ -20,9 +20,9 @@ use aspen_raft::forward::{ForwardError, ForwardRequest};
 use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use aspen_store::mutex::lock;
-use async_trait::async_trait;
 use bytesize::ByteSize;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use ractor::rpc::CallResult;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SpawnErr};
 use tokio::sync::{Semaphore, oneshot};
@@ -40,23 +40,22 @@ use super::report_delta::{Base, Encoder};
 pub(crate) const CALLS_MAX_COUNT: usize = 64;
 
 /// Carries out the calls that a node's control actor receives.
-#[async_trait]
 pub trait ControlHandler: Send + Sync + 'static {
     /// Returns a report on this node, or runs an operation on it, such as a snapshot.
-    async fn operate(&self, request: AgentRequest) -> AgentAnswer;
+    fn operate(&self, request: AgentRequest) -> BoxFuture<'_, AgentAnswer>;
 
     /// Whether this node is the Raft leader.
     fn is_leader(&self) -> bool;
 
     /// Serves a leader-only request, such as a membership change. Refuses it if this node is not the leader.
-    async fn lead(&self, request: ForwardRequest) -> LeaderAnswer;
+    fn lead(&self, request: ForwardRequest) -> BoxFuture<'_, LeaderAnswer>;
 
     /// Bootstraps a cluster whose only member is this node.
-    async fn init(&self) -> Result<ClusterStatus, ClusterError>;
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>>;
 
     /// Serves one step of the consistency check that compares the members' keys: hashes a chunk of keys, or
     /// stores the check's outcome.
-    async fn hash(&self, call: HashCall) -> Option<Hashed>;
+    fn hash(&self, call: HashCall) -> BoxFuture<'_, Option<Hashed>>;
 
     /// Stores the caller's progress report for the continuous backup (called a chain), if it is newer than
     /// this node's own. Returns the newer of the two reports.
@@ -67,7 +66,7 @@ pub trait ControlHandler: Send + Sync + 'static {
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
     /// measurements are in progress.
-    async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm>;
+    fn measure_load(&self, request: TopForm) -> BoxFuture<'_, Option<TopReplyForm>>;
 }
 
 /// A handle for calling the control actor of this node or of another member.

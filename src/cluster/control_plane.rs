@@ -12,7 +12,6 @@ use aspen_model::clock::now_ms;
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, ClusterVersion, NodeId, limits};
 use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
 use aspen_store::runtime::threads;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use ractor::SpawnErr;
 use tokio::sync::oneshot;
@@ -158,26 +157,27 @@ async fn start_on_own_thread(
     result.await.map_err(|error| SpawnErr::StartupFailed(error.into()))?
 }
 
-#[async_trait]
 impl ControlPlane for ActorCluster {
-    async fn call_leader(
+    fn call_leader(
         &self,
         leader: NodeId,
         request: ForwardRequest,
         timeout_ms: u64,
-    ) -> Result<LeaderAnswer, ForwardError> {
-        if let Some(actor) = self.control_actor_of(leader) {
-            let call = LeaderCall { from: Some(self.own.node_id()), request };
-            return actor.lead(call, Duration::from_millis(timeout_ms)).await;
-        }
-        if legacy::is_spoken_by(&self.dialer, leader) {
-            return legacy::call_leader(&self.dialer, leader, request, timeout_ms).await;
-        }
-        let reason = format!("there is no actor session with it: {}", self.lost(leader).reason);
-        Err(ForwardError::Unreachable { node_id: leader, reason })
+    ) -> BoxFuture<'_, Result<LeaderAnswer, ForwardError>> {
+        Box::pin(async move {
+            if let Some(actor) = self.control_actor_of(leader) {
+                let call = LeaderCall { from: Some(self.own.node_id()), request };
+                return actor.lead(call, Duration::from_millis(timeout_ms)).await;
+            }
+            if legacy::is_spoken_by(&self.dialer, leader) {
+                return legacy::call_leader(&self.dialer, leader, request, timeout_ms).await;
+            }
+            let reason = format!("there is no actor session with it: {}", self.lost(leader).reason);
+            Err(ForwardError::Unreachable { node_id: leader, reason })
+        })
     }
 
-    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        self.own.init(Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS)).await
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(async move { self.own.init(Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS)).await })
     }
 }

@@ -16,7 +16,7 @@ use aspen_raft::forward::{ForwardHandler, ForwardRequest};
 use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use aspen_service::replica::reports::POLLER_TIMEOUT_MS;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 
 use super::agent::Agent;
 use super::control_actor::ControlHandler;
@@ -51,38 +51,39 @@ const _: () = assert!(AGENT_ELECTION_WAIT_MS + AGENT_ANSWER_MARGIN_MS < AGENT_CA
 const _: () = assert!(AGENT_CALL_TIMEOUT_MS < AGENT_SLOW_CALL_TIMEOUT_MS);
 const _: () = assert!(AGENT_SLOW_CALL_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-#[async_trait]
 impl ControlHandler for Agent {
-    async fn operate(&self, request: AgentRequest) -> AgentAnswer {
-        let timeout = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
-        match request {
-            AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(self)))),
-            AgentRequest::Activity => Ok(AgentReply::Activity(self.host.activity())),
-            AgentRequest::Snapshot => operations::snapshot(self, timeout).await.map(AgentReply::Snapshot),
-            AgentRequest::CompactFiles => {
-                operations::compact_files(self, timeout).await.map(AgentReply::CompactFiles)
+    fn operate(&self, request: AgentRequest) -> BoxFuture<'_, AgentAnswer> {
+        Box::pin(async move {
+            let timeout = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
+            match request {
+                AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(self)))),
+                AgentRequest::Activity => Ok(AgentReply::Activity(self.host.activity())),
+                AgentRequest::Snapshot => operations::snapshot(self, timeout).await.map(AgentReply::Snapshot),
+                AgentRequest::CompactFiles => {
+                    operations::compact_files(self, timeout).await.map(AgentReply::CompactFiles)
+                }
+                AgentRequest::Elect => operations::elect(self, timeout).await.map(AgentReply::Elect),
+                AgentRequest::TransferLeader { to } => {
+                    operations::transfer_leader(self, to, timeout).await.map(AgentReply::TransferLeader)
+                }
+                AgentRequest::SetLogFilter { filter } => {
+                    operations::set_log_filter(self, filter.as_deref()).map(AgentReply::SetLogFilter)
+                }
+                AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(self, timeout).await)),
             }
-            AgentRequest::Elect => operations::elect(self, timeout).await.map(AgentReply::Elect),
-            AgentRequest::TransferLeader { to } => {
-                operations::transfer_leader(self, to, timeout).await.map(AgentReply::TransferLeader)
-            }
-            AgentRequest::SetLogFilter { filter } => {
-                operations::set_log_filter(self, filter.as_deref()).map(AgentReply::SetLogFilter)
-            }
-            AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(self, timeout).await)),
-        }
+        })
     }
 
     fn is_leader(&self) -> bool {
         self.service.replica.is_leader()
     }
 
-    async fn lead(&self, request: ForwardRequest) -> LeaderAnswer {
-        self.service.forwarded.handle(request).await
+    fn lead(&self, request: ForwardRequest) -> BoxFuture<'_, LeaderAnswer> {
+        Box::pin(self.service.forwarded.handle(request))
     }
 
-    async fn hash(&self, call: HashCall) -> Option<Hashed> {
-        self.hashes.serve(&self.reader, self.cluster.status().base, call).await
+    fn hash(&self, call: HashCall) -> BoxFuture<'_, Option<Hashed>> {
+        Box::pin(async move { self.hashes.serve(&self.reader, self.cluster.status().base, call).await })
     }
 
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {
@@ -98,12 +99,12 @@ impl ControlHandler for Agent {
         setup
     }
 
-    async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm> {
-        self.host.measure_load(request).await
+    fn measure_load(&self, request: TopForm) -> BoxFuture<'_, Option<TopReplyForm>> {
+        Box::pin(self.host.measure_load(request))
     }
 
-    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        self.cluster.init_here().await
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(self.cluster.init_here())
     }
 }
 

@@ -16,8 +16,8 @@ use aspen_model::{
 };
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardRequest, Forwarder};
 use aspen_service::forwarded::ForwardedRequests;
-use async_trait::async_trait;
 use bytesize::ByteSize;
+use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, ReadToEndError, RecvStream, SendStream};
 use ractor::BytesConvertable;
 use tokio::task::JoinSet;
@@ -68,28 +68,29 @@ pub struct Forwarded {
     pub own: ControlRef,
 }
 
-#[async_trait]
 impl ForwardHandler for Forwarded {
-    async fn handle(&self, request: ForwardRequest) -> LeaderAnswer {
-        if !request.is_control_call() {
-            return self.requests.handle(request).await;
-        }
-        let waited_ms = limits::MEMBERSHIP_TIMEOUT_MS;
-        // Box this future, so that it does not enlarge the future of every forwarded write.
-        let call =
-            Box::pin(self.own.lead(LeaderCall { from: None, request }, Duration::from_millis(waited_ms)));
-        call.await.map_err(|error| match error {
-            ForwardError::Unreachable { reason, .. } => KvError::Stopping { reason },
-            ForwardError::NoAnswer { .. } => KvError::OutcomeUnknown { waited_ms },
-        })?
+    fn handle(&self, request: ForwardRequest) -> BoxFuture<'_, LeaderAnswer> {
+        Box::pin(async move {
+            if !request.is_control_call() {
+                return self.requests.handle(request).await;
+            }
+            let waited_ms = limits::MEMBERSHIP_TIMEOUT_MS;
+            // Box this future, so that it does not enlarge the future of every forwarded write.
+            let call =
+                Box::pin(self.own.lead(LeaderCall { from: None, request }, Duration::from_millis(waited_ms)));
+            call.await.map_err(|error| match error {
+                ForwardError::Unreachable { reason, .. } => KvError::Stopping { reason },
+                ForwardError::NoAnswer { .. } => KvError::OutcomeUnknown { waited_ms },
+            })?
+        })
     }
 
     fn in_flight_max_bytes(&self) -> usize {
         self.requests.in_flight_max_bytes()
     }
 
-    async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
-        self.requests.join(call).await
+    fn join(&self, call: JoinCall) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(self.requests.join(call))
     }
 }
 

@@ -15,7 +15,7 @@ use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, Electio
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
 use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use iroh::endpoint::{PortmapperConfig, presets};
 use iroh::{Endpoint, EndpointAddr, RelayMode};
 use ractor::{ActorRef, BytesConvertable};
@@ -56,45 +56,50 @@ fn elected() -> AgentReply {
     AgentReply::Elect(Election { node_id: NodeId(9), leader: None, term: 1 })
 }
 
-#[async_trait]
 impl ControlHandler for Stub {
-    async fn operate(&self, request: AgentRequest) -> AgentAnswer {
-        match request {
-            AgentRequest::Snapshot => self.hang().await,
-            AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle("x".repeat(ANSWER_MAX_BYTES).into())),
-            _ => Ok(elected()),
-        }
+    fn operate(&self, request: AgentRequest) -> BoxFuture<'_, AgentAnswer> {
+        Box::pin(async move {
+            match request {
+                AgentRequest::Snapshot => self.hang().await,
+                AgentRequest::SupportBundle => {
+                    Ok(AgentReply::SupportBundle("x".repeat(ANSWER_MAX_BYTES).into()))
+                }
+                _ => Ok(elected()),
+            }
+        })
     }
 
     fn is_leader(&self) -> bool {
         true
     }
 
-    async fn lead(&self, request: ForwardRequest) -> LeaderAnswer {
-        match request {
-            ForwardRequest::TransferLeader(Some(node_id)) => Ok(ForwardReply::Leads { node_id }),
-            _ => self.hang().await,
-        }
+    fn lead(&self, request: ForwardRequest) -> BoxFuture<'_, LeaderAnswer> {
+        Box::pin(async move {
+            match request {
+                ForwardRequest::TransferLeader(Some(node_id)) => Ok(ForwardReply::Leads { node_id }),
+                _ => self.hang().await,
+            }
+        })
     }
 
-    async fn hash(&self, _: HashCall) -> Option<Hashed> {
-        None
+    fn hash(&self, _: HashCall) -> BoxFuture<'_, Option<Hashed>> {
+        Box::pin(async move { None })
     }
 
     fn setup(&self) -> Setup {
         Setup::default()
     }
 
-    async fn measure_load(&self, _: TopForm) -> Option<TopReplyForm> {
-        None
+    fn measure_load(&self, _: TopForm) -> BoxFuture<'_, Option<TopReplyForm>> {
+        Box::pin(async move { None })
     }
 
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {
         report
     }
 
-    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        Err(ClusterError::AlreadyInitialized { node_id: NodeId(9) })
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(async move { Err(ClusterError::AlreadyInitialized { node_id: NodeId(9) }) })
     }
 }
 

@@ -14,8 +14,7 @@ use aspen_model::{
     OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
 };
 use aspen_raft::backend::ClusterController;
-use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -257,80 +256,90 @@ async fn within<T>(work: impl Future<Output = Result<T, ClusterError>>) -> Resul
     done.unwrap_or(Err(KvError::OutcomeUnknown { waited_ms: timeout_ms }.into()))
 }
 
-#[async_trait]
 impl ClusterController for HiqliteCluster {
-    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        if let Ok(view) = self.link.view() {
-            return Err(ClusterError::AlreadyInitialized { node_id: view.node_id() });
-        }
-        match &self.bootstrap_policy {
-            BootstrapPolicy::Never(waits_for) => {
-                return Err(ClusterError::MakesNoCluster { waits_for: waits_for.clone() });
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(async move {
+            if let Ok(view) = self.link.view() {
+                return Err(ClusterError::AlreadyInitialized { node_id: view.node_id() });
             }
-            BootstrapPolicy::OnInit(bootstrap_requested) => bootstrap_requested.notify_one(),
-        }
-        let timeout = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-        let deadline = Instant::now() + timeout;
-        let led = self.link.await_view(deadline, |view| view.leader().is_some()).await;
-        led.ok_or(KvError::OutcomeUnknown { waited_ms: limits::MEMBERSHIP_TIMEOUT_MS })?;
-        let client = self.link.client(deadline).await?;
-        self.link.make_tables(&client, deadline).await?;
-        Ok(self.status().base)
-    }
-
-    async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError> {
-        let deadline = deadline();
-        within(async {
-            self.add(&peer, deadline).await?;
-            self.membership(deadline).await
-        })
-        .await
-    }
-
-    async fn issue_ticket(&self, _: SecretHash, _: u64, _: u32) -> Result<u64, ClusterError> {
-        Err(unsupported("join tickets").into())
-    }
-
-    async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError> {
-        Err(unsupported("join tickets").into())
-    }
-
-    async fn revoke_ticket(&self, _: TicketId) -> Result<(), ClusterError> {
-        Err(unsupported("join tickets").into())
-    }
-
-    async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError> {
-        let deadline = deadline();
-        within(async {
-            let (_, view) = self.leader(deadline).await?;
-            if !view.is_member(old) {
-                return Err(ClusterError::UnknownNode { node_id: old });
+            match &self.bootstrap_policy {
+                BootstrapPolicy::Never(waits_for) => {
+                    return Err(ClusterError::MakesNoCluster { waits_for: waits_for.clone() });
+                }
+                BootstrapPolicy::OnInit(bootstrap_requested) => bootstrap_requested.notify_one(),
             }
-            self.add(&new, deadline).await?;
-            if view.voters().contains(&old) {
-                self.promote(&[new.node_id].into(), deadline).await?;
-            }
-            self.demote(old, false, deadline).await?;
-            self.membership(deadline).await
+            let timeout = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
+            let deadline = Instant::now() + timeout;
+            let led = self.link.await_view(deadline, |view| view.leader().is_some()).await;
+            led.ok_or(KvError::OutcomeUnknown { waited_ms: limits::MEMBERSHIP_TIMEOUT_MS })?;
+            let client = self.link.client(deadline).await?;
+            self.link.make_tables(&client, deadline).await?;
+            Ok(self.status().base)
         })
-        .await
     }
 
-    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
-        Err(unsupported("cluster version").into())
-    }
-
-    async fn transfer_leader(&self, _: Option<NodeId>) -> Result<NodeId, ClusterError> {
-        Err(unsupported("transfer of the leadership").into())
-    }
-
-    async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
-        let deadline = deadline();
-        within(async {
-            self.change(&change, deadline).await?;
-            self.membership(deadline).await
+    fn add_learner(&self, peer: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            let deadline = deadline();
+            within(async {
+                self.add(&peer, deadline).await?;
+                self.membership(deadline).await
+            })
+            .await
         })
-        .await
+    }
+
+    fn issue_ticket(&self, _: SecretHash, _: u64, _: u32) -> BoxFuture<'_, Result<u64, ClusterError>> {
+        Box::pin(async move { Err(unsupported("join tickets").into()) })
+    }
+
+    fn tickets(&self) -> BoxFuture<'_, Result<Vec<OutstandingTicket>, ClusterError>> {
+        Box::pin(async move { Err(unsupported("join tickets").into()) })
+    }
+
+    fn revoke_ticket(&self, _: TicketId) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move { Err(unsupported("join tickets").into()) })
+    }
+
+    fn replace(&self, old: NodeId, new: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            let deadline = deadline();
+            within(async {
+                let (_, view) = self.leader(deadline).await?;
+                if !view.is_member(old) {
+                    return Err(ClusterError::UnknownNode { node_id: old });
+                }
+                self.add(&new, deadline).await?;
+                if view.voters().contains(&old) {
+                    self.promote(&[new.node_id].into(), deadline).await?;
+                }
+                self.demote(old, false, deadline).await?;
+                self.membership(deadline).await
+            })
+            .await
+        })
+    }
+
+    fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FinalizedForm, ClusterError>> {
+        Box::pin(async move { Err(unsupported("cluster version").into()) })
+    }
+
+    fn transfer_leader(&self, _: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move { Err(unsupported("transfer of the leadership").into()) })
+    }
+
+    fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            let deadline = deadline();
+            within(async {
+                self.change(&change, deadline).await?;
+                self.membership(deadline).await
+            })
+            .await
+        })
     }
 
     fn status(&self) -> Status {

@@ -18,7 +18,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::{BackupStream, KeyValueStore, LoggedRequest};
 use aspen_service::read::reply_memory::ReplyMemory;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -222,51 +222,54 @@ fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
     }
 }
 
-#[async_trait]
 impl KeyValueStore for HiqliteStore {
-    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError> {
-        let request = logged.request;
-        request.validate()?;
-        request.ensure_within_first_version()?;
-        let txn = match request.op() {
-            Op::Txn(txn) => txn.clone(),
-            Op::Put(put) => TxnRequest { success: vec![put.clone().into()], ..TxnRequest::default() },
-            Op::DeleteRange(delete) => {
-                TxnRequest { success: vec![delete.clone().into()], ..TxnRequest::default() }
+    fn write(&self, logged: LoggedRequest) -> BoxFuture<'_, Result<WriteReply, KvError>> {
+        Box::pin(async move {
+            let request = logged.request;
+            request.validate()?;
+            request.ensure_within_first_version()?;
+            let txn = match request.op() {
+                Op::Txn(txn) => txn.clone(),
+                Op::Put(put) => TxnRequest { success: vec![put.clone().into()], ..TxnRequest::default() },
+                Op::DeleteRange(delete) => {
+                    TxnRequest { success: vec![delete.clone().into()], ..TxnRequest::default() }
+                }
+                Op::Compaction(_) | Op::HistoryPurge(_) => {
+                    return Err(unsupported("compaction (it keeps no history)"));
+                }
+                Op::Restore(_) => return Err(unsupported("restore")),
+                Op::Admission(_) => return Err(unsupported("join tickets")),
+                Op::LeaseGrant(_) | Op::LeaseRevoke(_) => return Err(unsupported("leases")),
+                Op::Noop(_) => return Err(unsupported("audit log")),
+                Op::Auth(_) => return Err(unsupported("users and roles")),
+            };
+            evaluate::ensure_supported(&txn)?;
+            let reserved = self.1.reserve_for_write(&request).await?;
+            let mut reply = self.transact(request.session.as_ref(), &txn).await?;
+            if !matches!(request.op(), Op::Txn(_)) {
+                reply.outcome = alone(reply.outcome);
             }
-            Op::Compaction(_) | Op::HistoryPurge(_) => {
-                return Err(unsupported("compaction (it keeps no history)"));
-            }
-            Op::Restore(_) => return Err(unsupported("restore")),
-            Op::Admission(_) => return Err(unsupported("join tickets")),
-            Op::LeaseGrant(_) | Op::LeaseRevoke(_) => return Err(unsupported("leases")),
-            Op::Noop(_) => return Err(unsupported("audit log")),
-            Op::Auth(_) => return Err(unsupported("users and roles")),
-        };
-        evaluate::ensure_supported(&txn)?;
-        let reserved = self.1.reserve_for_write(&request).await?;
-        let mut reply = self.transact(request.session.as_ref(), &txn).await?;
-        if !matches!(request.op(), Op::Txn(_)) {
-            reply.outcome = alone(reply.outcome);
-        }
-        let share = reserved.map(|reserved| reserved.into_share(reply.encoded_len())).unwrap_or_default();
-        Ok(WriteReply { reply, share })
+            let share = reserved.map(|reserved| reserved.into_share(reply.encoded_len())).unwrap_or_default();
+            Ok(WriteReply { reply, share })
+        })
     }
 
-    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
-        request.validate()?;
-        evaluate::ensure_plain(&request)?;
-        let mut reply = self.read_page(&request).await?;
-        if request.keys_only {
-            for kv in &mut reply.range.kvs {
-                kv.value.clear();
+    fn read(&self, request: RangeRequest) -> BoxFuture<'_, Result<ReadReply, KvError>> {
+        Box::pin(async move {
+            request.validate()?;
+            evaluate::ensure_plain(&request)?;
+            let mut reply = self.read_page(&request).await?;
+            if request.keys_only {
+                for kv in &mut reply.range.kvs {
+                    kv.value.clear();
+                }
             }
-        }
-        reply.share = self.1.hold_page(&reply.range).await?;
-        Ok(reply)
+            reply.share = self.1.hold_page(&reply.range).await?;
+            Ok(reply)
+        })
     }
 
-    async fn backup(&self, _: BackupOrigin, _: u32) -> Result<BackupStream, KvError> {
-        Err(unsupported("backup"))
+    fn backup(&self, _: BackupOrigin, _: u32) -> BoxFuture<'_, Result<BackupStream, KvError>> {
+        Box::pin(async move { Err(unsupported("backup")) })
     }
 }

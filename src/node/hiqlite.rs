@@ -23,7 +23,7 @@ use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_store::files::disk::METADATA_FILE;
 use aspen_store::state::store::STATE_FILE;
 use aspen_store::wal::LOG_DIR;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use hiqlite::{Client, LogSync, Node, NodeConfig, RaftConfig};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
@@ -520,18 +520,17 @@ fn banner(
 /// requests to inspect or operate a node, and exist only with the Raft backend.
 struct NoAgents;
 
-#[async_trait]
 impl NodeAgents for NoAgents {
-    async fn overview(&self) -> Vec<MemberView> {
-        Vec::new()
+    fn overview(&self) -> BoxFuture<'_, Vec<MemberView>> {
+        Box::pin(async move { Vec::new() })
     }
 
-    async fn diagnose(&self, _: Duration) -> Result<aspen_model::status::Diagnosis, AgentError> {
-        Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() })
+    fn diagnose(&self, _: Duration) -> BoxFuture<'_, Result<aspen_model::status::Diagnosis, AgentError>> {
+        Box::pin(async move { Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() }) })
     }
 
-    async fn ask(&self, _: NodeId, _: AgentRequest) -> Result<AgentReply, AgentError> {
-        Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() })
+    fn ask(&self, _: NodeId, _: AgentRequest) -> BoxFuture<'_, Result<AgentReply, AgentError>> {
+        Box::pin(async move { Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() }) })
     }
 }
 
@@ -541,7 +540,6 @@ struct Tickets {
     own: String,
 }
 
-#[async_trait]
 impl PeerExchange for Tickets {
     fn ticket(&self) -> String {
         self.own.clone()
@@ -564,7 +562,7 @@ impl PeerExchange for Tickets {
         Some((String::new(), SecretHash([0; 32])))
     }
 
-    async fn add_peers(&self, _: Vec<Peer>) -> Result<(), PeerError> {
-        Err(PeerError::UnsupportedByBackend { backend: BACKEND.to_owned() })
+    fn add_peers(&self, _: Vec<Peer>) -> BoxFuture<'_, Result<(), PeerError>> {
+        Box::pin(async move { Err(PeerError::UnsupportedByBackend { backend: BACKEND.to_owned() }) })
     }
 }

@@ -17,7 +17,7 @@ use aspen_model::{Activity, RestartTurn};
 use aspen_service::doctor::{BehindNat, Setup};
 use aspen_store::mutex::lock;
 use aspen_transport::network::interfaces;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -66,7 +66,6 @@ pub(super) struct DataFile {
     bytes: u64,
 }
 
-#[async_trait]
 impl Host for ProcessHost {
     fn leader_priority(&self) -> u32 {
         lock(&self.settings).config.leader_priority
@@ -124,13 +123,15 @@ impl Host for ProcessHost {
         self.metrics.load().activity()
     }
 
-    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm> {
-        self.metrics.load().traffic.measure(form).await
+    fn measure_load(&self, form: TopForm) -> BoxFuture<'_, Option<TopReplyForm>> {
+        Box::pin(async move { self.metrics.load().traffic.measure(form).await })
     }
 
-    async fn files(&self, timeout: Duration) -> Result<Value, String> {
-        let dir = self.data_dir.clone();
-        list_within(timeout, self.listing.clone(), move || json!(files_in(&dir))).await
+    fn files(&self, timeout: Duration) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let dir = self.data_dir.clone();
+            list_within(timeout, self.listing.clone(), move || json!(files_in(&dir))).await
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use aspen_transport::Dialer;
 use aspen_transport::peer::tunnel::ClientTicket;
 use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
 use aspen_transport::ticket::node::NodeTicket;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 
 /// The `PeerExchange` of the Raft backend. The HTTP API uses it to list, add and remove peers, and to create
 /// and parse tickets (strings that say how to reach a node or a cluster).
@@ -34,7 +34,6 @@ impl Exchange {
     }
 }
 
-#[async_trait]
 impl PeerExchange for Exchange {
     fn ticket(&self) -> String {
         NodeTicket(self.dialer.endpoint.own_peer()).to_string()
@@ -80,17 +79,21 @@ impl PeerExchange for Exchange {
         self.client_ticket(None)
     }
 
-    async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError> {
-        for peer in peers {
-            self.dialer.book().declare(peer).map_err(not_saved)?;
-        }
-        self.save().await
+    fn add_peers(&self, peers: Vec<Peer>) -> BoxFuture<'_, Result<(), PeerError>> {
+        Box::pin(async move {
+            for peer in peers {
+                self.dialer.book().declare(peer).map_err(not_saved)?;
+            }
+            self.save().await
+        })
     }
 
-    async fn remove_peer(&self, node_id: NodeId) -> Result<(), PeerError> {
-        let key = self.dialer.book().remove(node_id).ok_or(PeerError::NotRemovable { node_id })?;
-        self.dialer.cut_off(&[key]);
-        self.save().await
+    fn remove_peer(&self, node_id: NodeId) -> BoxFuture<'_, Result<(), PeerError>> {
+        Box::pin(async move {
+            let key = self.dialer.book().remove(node_id).ok_or(PeerError::NotRemovable { node_id })?;
+            self.dialer.cut_off(&[key]);
+            self.save().await
+        })
     }
 }
 

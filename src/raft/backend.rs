@@ -13,44 +13,51 @@ use aspen_model::{
     SecretHash, TicketId, WriteReply,
 };
 pub use aspen_store::mvcc::logged::LoggedRequest;
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
 /// Bootstraps the cluster and changes its membership. A call ends within
 /// [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`]. If it fails, a [`ClusterError`] says why.
-#[async_trait]
 pub trait ClusterController: Send + Sync + 'static {
     /// Bootstraps a new cluster with this node as its only member. Other nodes join it later as learners.
-    async fn init(&self) -> Result<ClusterStatus, ClusterError>;
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>>;
 
     /// Adds a node as a learner (a member that does not vote), and waits until it has caught up.
-    async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError>;
+    fn add_learner(&self, peer: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>>;
 
     /// Registers a join ticket by the `hash` of its secret. Up to `uses` nodes may join with it within
     /// `ttl_ms`. Returns the ticket's expiry time, in milliseconds since 1970.
-    async fn issue_ticket(&self, hash: SecretHash, ttl_ms: u64, uses: u32) -> Result<u64, ClusterError>;
+    fn issue_ticket(
+        &self,
+        hash: SecretHash,
+        ttl_ms: u64,
+        uses: u32,
+    ) -> BoxFuture<'_, Result<u64, ClusterError>>;
 
     /// Lists the tickets with which nodes can still join.
-    async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError>;
+    fn tickets(&self) -> BoxFuture<'_, Result<Vec<OutstandingTicket>, ClusterError>>;
 
     /// Revokes a ticket. Nodes that joined with it stay members.
-    async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClusterError>;
+    fn revoke_ticket(&self, id: TicketId) -> BoxFuture<'_, Result<(), ClusterError>>;
 
     /// Replaces a member in one call. The new node is added, catches up, and becomes a voter if the old
     /// member is one. The old member is then removed.
-    async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError>;
+    fn replace(&self, old: NodeId, new: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>>;
 
     /// Transfers the leadership to the voter `to`, or to the best successor if none is given. Returns the new
     /// leader.
-    async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError>;
+    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>>;
 
     /// Ends the downgrade window, the time after an upgrade in which members can still return to the older
     /// release. Then raises the cluster version as far as all members support.
-    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError>;
+    fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FinalizedForm, ClusterError>>;
 
     /// Changes which members are voters, and removes members, as `change` specifies.
-    async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError>;
+    fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>>;
 
     /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other
     /// node.
@@ -75,11 +82,10 @@ pub trait ClusterController: Send + Sync + 'static {
 
 /// Lets any member inspect and operate any other member, by sending requests to an agent that runs on each
 /// node. Agents take no part in key reads and writes.
-#[async_trait]
 pub trait NodeAgents: Send + Sync + 'static {
     /// Asks every member for a fresh status report. Returns within a second, even if some members do not
     /// answer.
-    async fn overview(&self) -> Vec<MemberView>;
+    fn overview(&self) -> BoxFuture<'_, Vec<MemberView>>;
 
     /// Runs the checks of `aspen doctor`, which determine the failures that the cluster would survive. It
     /// uses member status reports that are younger than `max_age`. It returns within a second, and needs no
@@ -88,31 +94,32 @@ pub trait NodeAgents: Send + Sync + 'static {
     /// # Errors
     ///
     /// [`AgentError::UnsupportedByBackend`].
-    async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
+    fn diagnose(&self, max_age: Duration) -> BoxFuture<'_, Result<Diagnosis, AgentError>>;
 
     /// Shares the progress of a backup chain (a backup and the changes since) among the members. This node
     /// sends its latest progress report to each member, and merges the reports that they return. Returns
     /// within a second.
-    async fn share_chain_progress(&self) {}
+    fn share_chain_progress(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
 
     /// Asks all members to measure their client request load at the same time. Returns one result per member,
     /// which is `None` if that member fails.
-    async fn measure_load(&self, _form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
-        Vec::new()
+    fn measure_load<'a>(&'a self, _form: &'a TopForm) -> BoxFuture<'a, Vec<(NodeId, Option<TopReplyForm>)>> {
+        Box::pin(async move { Vec::new() })
     }
 
     /// Sends a request to a member's agent. The timeout depends on the kind of request.
     ///
     /// # Errors
     /// [`AgentError`]: the node is no member, cannot be reached, or refuses.
-    async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError>;
+    fn ask(&self, node_id: NodeId, request: AgentRequest) -> BoxFuture<'_, Result<AgentReply, AgentError>>;
 }
 
 /// Reads and writes keys. Any member accepts any call, whether or not it is the leader.
 ///
 /// A call ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many
 /// keys. A compaction that waits until the old versions are deleted may take up to `COMPACT_WAIT_MS` longer.
-#[async_trait]
 pub trait KeyValueStore: Send + Sync + 'static {
     /// Replicates a write request, applies it once a quorum has it on disk, and returns its result.
     ///
@@ -120,7 +127,7 @@ pub trait KeyValueStore: Send + Sync + 'static {
     ///
     /// [`KvError`]. After [`KvError::OutcomeUnknown`], [`KvError::Stopping`] or [`KvError::Storage`], it is
     /// unknown whether the write took effect. No other error leaves that open.
-    async fn write(&self, logged: LoggedRequest) -> Result<WriteReply, KvError>;
+    fn write(&self, logged: LoggedRequest) -> BoxFuture<'_, Result<WriteReply, KvError>>;
 
     /// Reads a range.
     ///
@@ -128,7 +135,7 @@ pub trait KeyValueStore: Send + Sync + 'static {
     ///
     /// [`KvError`], for example if the request exceeds a limit, the revision is compacted or in the future,
     /// or no quorum confirms the leader.
-    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError>;
+    fn read(&self, request: RangeRequest) -> BoxFuture<'_, Result<ReadReply, KvError>>;
 
     /// Starts a backup, and returns its bytes as a stream. The backup includes every write that was
     /// acknowledged before this call.
@@ -140,7 +147,7 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// [`KvError`], for example if no quorum confirms the leader, or too many backups are in progress.
-    async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError>;
+    fn backup(&self, origin: BackupOrigin, format: u32) -> BoxFuture<'_, Result<BackupStream, KvError>>;
 }
 
 /// The bytes of a backup, in chunks. The stream ends with an error if the backup cannot be completed.

@@ -14,7 +14,7 @@ use aspen_model::{
 };
 use aspen_store::apply::lease_clock::{IdleLeases, LeaseTime};
 use aspen_store::types::{LogId, Proposal, Vote};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use self::read_messages::{LeaderRead, LeaderReadReply};
@@ -238,45 +238,42 @@ pub enum ForwardError {
 }
 
 /// Carries requests to another member.
-#[async_trait]
 pub trait Forwarder: Send + Sync + 'static {
     /// Sends a request to `leader`, and returns its reply. Ends within `timeout_ms`.
     ///
     /// # Errors
     /// The outer [`ForwardError`] means that no reply arrived. The inner error is the leader's refusal.
-    async fn forward(
+    fn forward(
         &self,
         leader: NodeId,
         request: ForwardRequest,
         timeout_ms: u64,
-    ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
+    ) -> BoxFuture<'_, Result<Result<ForwardReply, ClusterError>, ForwardError>>;
 }
 
 /// Sends control calls (changes of members, join tickets, cluster version or leader) to a member's control
 /// actor. The target may be this node.
-#[async_trait]
 pub trait ControlPlane: Send + Sync + 'static {
     /// Sends `request` to the control actor of `leader`, and returns its reply. Returns within `timeout_ms`.
     ///
     /// # Errors
     ///
     /// The same as for [`Forwarder::forward`].
-    async fn call_leader(
+    fn call_leader(
         &self,
         leader: NodeId,
         request: ForwardRequest,
         timeout_ms: u64,
-    ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
+    ) -> BoxFuture<'_, Result<Result<ForwardReply, ClusterError>, ForwardError>>;
 
     /// Asks this node's control actor to bootstrap a cluster of this node alone.
     ///
     /// # Errors
     /// If the actor refuses, or the outcome is unknown.
-    async fn init(&self) -> Result<ClusterStatus, ClusterError>;
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>>;
 }
 
 /// Serves requests that another member forwarded.
-#[async_trait]
 pub trait ForwardHandler: Send + Sync + 'static {
     /// Serves one forwarded request on this node. The request is never forwarded a second time.
     ///
@@ -284,7 +281,7 @@ pub trait ForwardHandler: Send + Sync + 'static {
     ///
     /// [`ClusterError`], which wraps [`KvError::NotLeader`](aspen_model::KvError::NotLeader) if this node
     /// does not lead.
-    async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError>;
+    fn handle(&self, request: ForwardRequest) -> BoxFuture<'_, Result<ForwardReply, ClusterError>>;
 
     /// Limits the total size of the requests that this node processes at once, per incoming stream. Further
     /// requests wait on the sending member.
@@ -296,5 +293,5 @@ pub trait ForwardHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`ClusterError::JoinRefused`], or an error if no leader answers.
-    async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError>;
+    fn join(&self, call: JoinCall) -> BoxFuture<'_, Result<NodeId, ClusterError>>;
 }

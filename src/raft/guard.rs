@@ -47,7 +47,6 @@ use aspen_store::runtime;
 use aspen_store::state::StateReader;
 use aspen_store::types::LogId;
 use aspen_store::wal::DiskLogReader;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use openraft::ServerState;
 use tokio::sync::{Notify, watch};
@@ -61,7 +60,6 @@ use crate::consensus::state::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 
 /// The network operations that the guard needs. The transport and the simulation implement them.
-#[async_trait]
 pub trait Wire: Send + Sync {
     /// The members to which a connection is open.
     fn connected(&self) -> Vec<(NodeId, PublicKey)>;
@@ -71,10 +69,15 @@ pub trait Wire: Send + Sync {
 
     /// Reports this node's durable log position and vote to a member. Returns the furthest position and vote
     /// that the member has recorded for this node.
-    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition>;
+    fn tell(
+        &self,
+        member: NodeId,
+        boot: u64,
+        reached: DurablePosition,
+    ) -> BoxFuture<'_, Option<DurablePosition>>;
 
     /// Asks a leader or a candidate to compare its log with this node's log positions in `question`.
-    async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply>;
+    fn compare(&self, leader: NodeId, question: Question) -> BoxFuture<'_, Option<Reply>>;
 }
 
 /// The node's open log and state, from which the guard reads the positions that it reports to peers.

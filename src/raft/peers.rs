@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use aspen_model::{NodeId, Peer, PublicKey};
 use aspen_store::metadata::rollback::Process;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 
 use crate::forward::ForwardError;
 use crate::guard::Guard;
@@ -22,7 +22,6 @@ pub enum PriorKnowledge {
 
 /// Lets the services ask the network about other nodes, and control which nodes may connect. The default
 /// methods behave like a network that admits every node.
-#[async_trait]
 pub trait Peers: Send + Sync + 'static {
     /// Allows `peer` to connect, and checks that it answers with the expected identity. If a previously
     /// unknown peer does not answer, that permission is withdrawn. Returns within `timeout_ms`.
@@ -30,7 +29,11 @@ pub trait Peers: Send + Sync + 'static {
     /// # Errors
     ///
     /// [`ForwardError::Unreachable`].
-    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<PriorKnowledge, ForwardError>;
+    fn introduce<'a>(
+        &'a self,
+        peer: &'a Peer,
+        timeout_ms: u64,
+    ) -> BoxFuture<'a, Result<PriorKnowledge, ForwardError>>;
 
     /// Undoes `introduce`: stops accepting connections from `peer`, unless it has become a member.
     fn forget(&self, peer: &Peer);
@@ -41,8 +44,8 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Connects to a member, unless a connection is open already. Returns whether the member was reached and
     /// admits this node.
-    async fn connect(&self, _node_id: NodeId) -> bool {
-        true
+    fn connect(&self, _node_id: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(async move { true })
     }
 
     /// The members that rejected this node's last connection, because they no longer know it.

@@ -15,7 +15,6 @@ use aspen_store::apply::compression;
 use aspen_store::mvcc::encoding::decode_request;
 use aspen_store::runtime::DECODE_IN_TASK_MAX_BYTES;
 use aspen_store::types::Proposal;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -111,105 +110,109 @@ impl ForwardedRequests {
     }
 }
 
-#[async_trait]
 impl ForwardHandler for ForwardedRequests {
-    async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
-        let route = self.replica.route();
-        let request = match request {
-            // Only starting a read requires this node to lead. Requests on the cursor of a read in progress
-            // are served even after the leadership has moved.
-            ForwardRequest::Read(read)
-                if route == Route::Local
-                    || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
-            {
-                return Ok(ForwardReply::Read(Box::new(Box::pin(self.serve_read(read)).await?)));
-            }
-            request => request,
-        };
-        let distant_writes = &self.state.router.distant_writes;
-        let bound_ms = match &request {
-            ForwardRequest::LeaderFlushed(entry) => {
-                distant_writes.leader_flushed(*entry);
-                return Ok(ForwardReply::Noted);
-            }
-            ForwardRequest::Propose(_)
-            | ForwardRequest::ReadIndex(_)
-            | ForwardRequest::RenewLeases(_)
-            | ForwardRequest::RenewLeasesWithVote(..)
-            | ForwardRequest::LeaseTime(_)
-            | ForwardRequest::IdleLeases
-            | ForwardRequest::LeaderView
-            | ForwardRequest::Read(_)
-            | ForwardRequest::ReportDisk { .. }
-            | ForwardRequest::IssueTicket { .. }
-            | ForwardRequest::RevokeTicket { .. } => limits::REQUEST_TIMEOUT_MS,
-            ForwardRequest::AddLearner(_)
-            | ForwardRequest::AddSuccessor { .. }
-            | ForwardRequest::ChangeMembership(_)
-            | ForwardRequest::Apply(_)
-            | ForwardRequest::Reconcile(_)
-            | ForwardRequest::FinalizeUpgrade
-            | ForwardRequest::Join(_)
-            | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
-        };
-        let mut until = Instant::now() + Duration::from_millis(bound_ms);
-        match route {
-            Route::Local => {
-                let mut is_distant = false;
-                if let ForwardRequest::Propose(proposal) = &request {
-                    (until, is_distant) = self.check_proposal(proposal, until).await?;
-                    // Send the next commit notification promptly. The forwarding follower does not reply to
-                    // its client until it has applied the write, or `OWN_APPLY_TIMEOUT_MS` has passed.
-                    self.replica.consensus.commit_notifier.expect_reader();
-                }
-                let _announcing = is_distant.then(|| distant_writes.announce());
-                let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
-                let joiner = match &request {
-                    ForwardRequest::Join(call) if call.info.is_some() => {
-                        Some((call.hash, call.joiner.public_key))
-                    }
-                    _ => None,
-                };
-                let served = self.state.router.serve_here(request, millis(left(until))).await;
-                if let (Some((hash, key)), Attempt::Done(Ok(ForwardReply::Joined { node_id }))) =
-                    (joiner, &served)
+    fn handle(&self, request: ForwardRequest) -> BoxFuture<'_, Result<ForwardReply, ClusterError>> {
+        Box::pin(async move {
+            let route = self.replica.route();
+            let request = match request {
+                // Only starting a read requires this node to lead. Requests on the cursor of a read in
+                // progress are served even after the leadership has moved.
+                ForwardRequest::Read(read)
+                    if route == Route::Local
+                        || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
                 {
-                    let detail = format!("node {node_id} with key {}", key.short());
-                    self.audit.note(&format!("ticket {}", TicketId::of(&hash)), "member join", &detail);
+                    return Ok(ForwardReply::Read(Box::new(Box::pin(self.serve_read(read)).await?)));
                 }
-                if is_for_a_read {
-                    self.replica.consensus.commit_notifier.send();
+                request => request,
+            };
+            let distant_writes = &self.state.router.distant_writes;
+            let bound_ms = match &request {
+                ForwardRequest::LeaderFlushed(entry) => {
+                    distant_writes.leader_flushed(*entry);
+                    return Ok(ForwardReply::Noted);
                 }
-                served.into_result(bound_ms)
+                ForwardRequest::Propose(_)
+                | ForwardRequest::ReadIndex(_)
+                | ForwardRequest::RenewLeases(_)
+                | ForwardRequest::RenewLeasesWithVote(..)
+                | ForwardRequest::LeaseTime(_)
+                | ForwardRequest::IdleLeases
+                | ForwardRequest::LeaderView
+                | ForwardRequest::Read(_)
+                | ForwardRequest::ReportDisk { .. }
+                | ForwardRequest::IssueTicket { .. }
+                | ForwardRequest::RevokeTicket { .. } => limits::REQUEST_TIMEOUT_MS,
+                ForwardRequest::AddLearner(_)
+                | ForwardRequest::AddSuccessor { .. }
+                | ForwardRequest::ChangeMembership(_)
+                | ForwardRequest::Apply(_)
+                | ForwardRequest::Reconcile(_)
+                | ForwardRequest::FinalizeUpgrade
+                | ForwardRequest::Join(_)
+                | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
+            };
+            let mut until = Instant::now() + Duration::from_millis(bound_ms);
+            match route {
+                Route::Local => {
+                    let mut is_distant = false;
+                    if let ForwardRequest::Propose(proposal) = &request {
+                        (until, is_distant) = self.check_proposal(proposal, until).await?;
+                        // Send the next commit notification promptly. The forwarding follower does not reply
+                        // to its client until it has applied the write, or `OWN_APPLY_TIMEOUT_MS` has passed.
+                        self.replica.consensus.commit_notifier.expect_reader();
+                    }
+                    let _announcing = is_distant.then(|| distant_writes.announce());
+                    let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
+                    let joiner = match &request {
+                        ForwardRequest::Join(call) if call.info.is_some() => {
+                            Some((call.hash, call.joiner.public_key))
+                        }
+                        _ => None,
+                    };
+                    let served = self.state.router.serve_here(request, millis(left(until))).await;
+                    if let (Some((hash, key)), Attempt::Done(Ok(ForwardReply::Joined { node_id }))) =
+                        (joiner, &served)
+                    {
+                        let detail = format!("node {node_id} with key {}", key.short());
+                        self.audit.note(&format!("ticket {}", TicketId::of(&hash)), "member join", &detail);
+                    }
+                    if is_for_a_read {
+                        self.replica.consensus.commit_notifier.send();
+                    }
+                    served.into_result(bound_ms)
+                }
+                Route::Remote(node_id) => {
+                    let metrics = observe::metrics(&self.replica.raft);
+                    let http_addr =
+                        metrics.membership_config.get_node(&node_id).and_then(|node| node.http_addr);
+                    let leader = LeaderHint { node_id, http_addr };
+                    Err(KvError::NotLeader { leader, reason: "another node leads".to_owned() }.into())
+                }
+                Route::NoLeader(reason) => Err(KvError::NoQuorum { waited_ms: 0, reason }.into()),
+                Route::NotInitialized => Err(KvError::NotInitialized.into()),
+                Route::Stopped(reason) => Err(KvError::Stopping { reason }.into()),
             }
-            Route::Remote(node_id) => {
-                let metrics = observe::metrics(&self.replica.raft);
-                let http_addr = metrics.membership_config.get_node(&node_id).and_then(|node| node.http_addr);
-                let leader = LeaderHint { node_id, http_addr };
-                Err(KvError::NotLeader { leader, reason: "another node leads".to_owned() }.into())
-            }
-            Route::NoLeader(reason) => Err(KvError::NoQuorum { waited_ms: 0, reason }.into()),
-            Route::NotInitialized => Err(KvError::NotInitialized.into()),
-            Route::Stopped(reason) => Err(KvError::Stopping { reason }.into()),
-        }
+        })
     }
 
     fn in_flight_max_bytes(&self) -> usize {
         self.in_flight_max_bytes
     }
 
-    async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
-        // The request is safe to send again, because joining again with the same ticket changes nothing.
-        let repeatable = true;
-        // Without `call.info`, the leader only assigns an ID, which takes one write. With it, the leader adds
-        // the member and waits for it to catch up, which needs the longer timeout.
-        let bound_ms = match call.info {
-            None => limits::REQUEST_TIMEOUT_MS,
-            Some(_) => limits::MEMBERSHIP_TIMEOUT_MS,
-        };
-        match self.state.router.lead_or_forward(ForwardRequest::Join(call), repeatable, bound_ms).await? {
-            ForwardReply::Joined { node_id } => Ok(node_id),
-            other => panic!("a node that comes in was answered with {other:?}"),
-        }
+    fn join(&self, call: JoinCall) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move {
+            // The request is safe to send again, because joining again with the same ticket changes nothing.
+            let repeatable = true;
+            // Without `call.info`, the leader only assigns an ID, which takes one write. With it, the leader
+            // adds the member and waits for it to catch up, which needs the longer timeout.
+            let bound_ms = match call.info {
+                None => limits::REQUEST_TIMEOUT_MS,
+                Some(_) => limits::MEMBERSHIP_TIMEOUT_MS,
+            };
+            match self.state.router.lead_or_forward(ForwardRequest::Join(call), repeatable, bound_ms).await? {
+                ForwardReply::Joined { node_id } => Ok(node_id),
+                other => panic!("a node that comes in was answered with {other:?}"),
+            }
+        })
     }
 }

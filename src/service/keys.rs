@@ -21,8 +21,8 @@ use aspen_raft::forward::read_messages::SentQuery;
 use aspen_store::copies::etcd_snapshot::Export;
 use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
-use async_trait::async_trait;
 use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::maintenance::backup::Backups;
@@ -372,62 +372,66 @@ fn reply_of_txn(Answer { revision, response, share, .. }: Answer) -> WriteReply 
     WriteReply { reply, share }
 }
 
-#[async_trait]
 impl KeyValueStore for KvService {
-    async fn write(&self, mut logged: LoggedRequest) -> Result<WriteReply, KvError> {
-        self.check(&logged)?;
-        let request = &mut logged.request;
-        request.cuts_ranges = matches!(request.op, Some(Op::Txn(_)))
-            && request.reads()
-            && self.replica.cluster_version()? >= ClusterVersion::SECOND;
-        if let Some(txn) = as_read(request) {
-            let answer = Box::pin(self.read_txn(txn.clone())).await?;
-            match Box::pin(answer.into_whole()).await {
-                // A range is too large for the reply. Fall through and run the transaction as a write through
-                // the Raft log. That path truncates such ranges instead of failing.
-                Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
-                whole => return whole.map(reply_of_txn),
+    fn write(&self, mut logged: LoggedRequest) -> BoxFuture<'_, Result<WriteReply, KvError>> {
+        Box::pin(async move {
+            self.check(&logged)?;
+            let request = &mut logged.request;
+            request.cuts_ranges = matches!(request.op, Some(Op::Txn(_)))
+                && request.reads()
+                && self.replica.cluster_version()? >= ClusterVersion::SECOND;
+            if let Some(txn) = as_read(request) {
+                let answer = Box::pin(self.read_txn(txn.clone())).await?;
+                match Box::pin(answer.into_whole()).await {
+                    // A range is too large for the reply. Fall through and run the transaction as a write
+                    // through the Raft log. That path truncates such ranges instead of failing.
+                    Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
+                    whole => return whole.map(reply_of_txn),
+                }
             }
-        }
-        let (_, written) = self.write_logged(&mut logged).await?;
-        if matches!(&logged.request.op, Some(Op::Compaction(compaction)) if compaction.physical) {
-            compactor::await_purge(&self.state).await;
-        }
-        Ok(written)
+            let (_, written) = self.write_logged(&mut logged).await?;
+            if matches!(&logged.request.op, Some(Op::Compaction(compaction)) if compaction.physical) {
+                compactor::await_purge(&self.state).await;
+            }
+            Ok(written)
+        })
     }
 
-    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
-        request.validate()?;
-        let is_serializable = request.serializable;
-        let query = Query::Page(request);
-        let until = deadline();
-        let began = is_serializable.then(std::time::Instant::now);
-        let (fresh_at, mut answer) = match self.await_readable(is_serializable, &query, until).await? {
-            Some(of_leader) => (began.map(Some), of_leader),
-            None if is_serializable => {
-                let views = &self.state.router.views;
-                views.note_stale_read();
-                views.note_own_confirmation().await;
-                // Read `fresh_at`, the time as of which the state is current, before running the query.
-                // Entries that are applied in between can only make the answer fresher than reported.
-                (Some(views.fresh_at()), self.answer(query, until).await?)
+    fn read(&self, request: RangeRequest) -> BoxFuture<'_, Result<ReadReply, KvError>> {
+        Box::pin(async move {
+            request.validate()?;
+            let is_serializable = request.serializable;
+            let query = Query::Page(request);
+            let until = deadline();
+            let began = is_serializable.then(std::time::Instant::now);
+            let (fresh_at, mut answer) = match self.await_readable(is_serializable, &query, until).await? {
+                Some(of_leader) => (began.map(Some), of_leader),
+                None if is_serializable => {
+                    let views = &self.state.router.views;
+                    views.note_stale_read();
+                    views.note_own_confirmation().await;
+                    // Read `fresh_at`, the time as of which the state is current, before running the query.
+                    // Entries that are applied in between can only make the answer fresher than reported.
+                    (Some(views.fresh_at()), self.answer(query, until).await?)
+                }
+                None => (None, self.answer(query, until).await?),
+            };
+            if !answer.missing.is_empty() {
+                answer = Box::pin(answer.into_page()).await?;
             }
-            None => (None, self.answer(query, until).await?),
-        };
-        if !answer.missing.is_empty() {
-            answer = Box::pin(answer.into_page()).await?;
-        }
-        let Answer { revision, response, share, .. } = answer;
-        let Response::ResponseRange(range) = response else {
-            panic!("a range was answered with {response:?}")
-        };
-        // The age includes the time that the read itself took.
-        let age_ms = |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
-        let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
-        Ok(ReadReply { revision, range, staleness, share })
+            let Answer { revision, response, share, .. } = answer;
+            let Response::ResponseRange(range) = response else {
+                panic!("a range was answered with {response:?}")
+            };
+            // The age includes the time that the read itself took.
+            let age_ms =
+                |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
+            let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
+            Ok(ReadReply { revision, range, staleness, share })
+        })
     }
 
-    async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError> {
-        self.backups.begin(origin, None, format).await
+    fn backup(&self, origin: BackupOrigin, format: u32) -> BoxFuture<'_, Result<BackupStream, KvError>> {
+        Box::pin(self.backups.begin(origin, None, format))
     }
 }

@@ -30,7 +30,6 @@ use aspen_raft::consensus::operations::{Operation, Unfinished};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::Metadata;
 use aspen_store::runtime;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -196,135 +195,168 @@ impl RaftCluster {
     }
 }
 
-#[async_trait]
 impl ClusterController for RaftCluster {
-    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        match &self.state.router.control {
-            Some(control) => control.init().await,
-            None => self.init_here().await,
-        }
-    }
-
-    async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError> {
-        self.change(ForwardRequest::AddLearner(peer)).await
-    }
-
-    async fn issue_ticket(&self, hash: SecretHash, ttl_ms: u64, uses: u32) -> Result<u64, ClusterError> {
-        let request = ForwardRequest::IssueTicket { hash, ttl_ms, uses };
-        // Issuing the same ticket again changes nothing.
-        let repeatable = true;
-        match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
-            ForwardReply::TicketIssued { expires_at_ms } => Ok(expires_at_ms),
-            other => panic!("a ticket was answered with {other:?}"),
-        }
-    }
-
-    async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError> {
-        // The read is linearizable, so that a ticket that was just revoked through another member is not
-        // listed.
-        self.state.await_linearizable(deadline()).await?;
-        let tickets = self.replica.reader.outstanding_tickets(self.replica.reader.clock().now_ms());
-        tickets.map_err(|error| KvError::Storage { reason: error.to_string() }.into())
-    }
-
-    async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClusterError> {
-        if !self.tickets().await?.iter().any(|ticket| ticket.id == id) {
-            return Err(ClusterError::UnknownTicket { id });
-        }
-        let request = ForwardRequest::RevokeTicket { id };
-        // Revoking a ticket again changes nothing.
-        let repeatable = true;
-        match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
-            ForwardReply::TicketRevoked => Ok(()),
-            other => panic!("the revocation of a ticket was answered with {other:?}"),
-        }
-    }
-
-    async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError> {
-        let new_id = new.node_id;
-        // Catch up with the leader first. The new node is promoted only if the old member is a voter, and
-        // that must be decided from the current membership.
-        self.state.await_linearizable(deadline()).await?;
-        let look = |metrics: &Metrics| {
-            let membership = &metrics.membership_config;
-            let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-            (membership.get_node(&old).is_some(), voters)
-        };
-        let (is_member, voters) = observe::with_metrics(&self.replica.raft, look);
-        if !is_member || old == new_id {
-            return Err(ClusterError::UnknownNode { node_id: old });
-        }
-        match self.replica.cluster_version()? >= ClusterVersion::FOURTH {
-            true => self.change(ForwardRequest::AddSuccessor { old, new }).await?,
-            false => self.add_learner(new).await?,
-        };
-        let promote = voters.contains(&old).then_some(new_id).into_iter().collect();
-        let change =
-            MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
-        let changed = self.change_membership(change.clone()).await;
-        if let Err(ClusterError::ChangeInProgress | ClusterError::UnknownNode { .. }) = changed {
-            // These errors may mean that the leader has already begun or completed the replacement
-            // automatically. So wait for the old member to be removed, and check the result.
-            let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
-            let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
-            self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();
-            return self.confirm_change(&change, bound).await.map_or(changed, Ok);
-        }
-        changed
-    }
-
-    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
-        self.state.await_linearizable(deadline()).await?;
-        version::ensure_leader_can_finalize(&self.replica)?;
-        let request = ForwardRequest::FinalizeUpgrade;
-        let repeatable = true;
-        match self.state.router.lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS).await? {
-            ForwardReply::Finalized(finalized) => {
-                // Catch up with the leader, so that this node's status shows the new version.
-                self.state.await_linearizable(deadline()).await.ok();
-                Ok(finalized)
+    fn init(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(async move {
+            match &self.state.router.control {
+                Some(control) => control.init().await,
+                None => self.init_here().await,
             }
-            other => panic!("the end of an upgrade was answered with {other:?}"),
-        }
+        })
     }
 
-    async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {
-        let raft = &self.replica.raft;
-        let before = observe::with_metrics(raft, |metrics| metrics.current_leader);
-        let request = ForwardRequest::TransferLeader(to);
-        let asked =
-            self.state.router.lead_or_forward(request, to.is_some(), limits::MEMBERSHIP_TIMEOUT_MS).await;
-        match asked {
-            Ok(ForwardReply::Leads { node_id }) if to.is_some_and(|to| to != node_id) => {
-                Err(ClusterError::NotHandedOver { node_id, reason: "it won the election instead".to_owned() })
-            }
-            Ok(ForwardReply::Leads { node_id }) => Ok(node_id),
-            Ok(other) => panic!("a transfer of the leadership was answered with {other:?}"),
-            // A successful transfer may depose the old leader before its reply arrives, so check whether the
-            // leader has changed as requested.
-            Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) => {
-                let is_wanted = |now: NodeId| Some(now) != before && to.is_none_or(|to| to == now);
-                let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(is_wanted);
-                let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
-                let waited = raft.wait(Some(bound)).metrics(taken, "another node leads").await;
-                let leader = waited.ok().and_then(|metrics| metrics.current_leader);
-                leader.ok_or_else(|| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS }.into())
-            }
-            Err(error) => Err(error),
-        }
+    fn add_learner(&self, peer: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move { self.change(ForwardRequest::AddLearner(peer)).await })
     }
 
-    async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
-        demotion::ensure_effective(&self.replica, &change)?;
-        let began = Instant::now();
-        let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-        let changed = self.change(ForwardRequest::ChangeMembership(change.clone())).await;
-        if let Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) = &changed
-            && let Some(made) = self.confirm_change(&change, bound.saturating_sub(began.elapsed())).await
-        {
-            return Ok(made);
-        }
-        changed
+    fn issue_ticket(
+        &self,
+        hash: SecretHash,
+        ttl_ms: u64,
+        uses: u32,
+    ) -> BoxFuture<'_, Result<u64, ClusterError>> {
+        Box::pin(async move {
+            let request = ForwardRequest::IssueTicket { hash, ttl_ms, uses };
+            // Issuing the same ticket again changes nothing.
+            let repeatable = true;
+            match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
+                ForwardReply::TicketIssued { expires_at_ms } => Ok(expires_at_ms),
+                other => panic!("a ticket was answered with {other:?}"),
+            }
+        })
+    }
+
+    fn tickets(&self) -> BoxFuture<'_, Result<Vec<OutstandingTicket>, ClusterError>> {
+        Box::pin(async move {
+            // The read is linearizable, so that a ticket that was just revoked through another member is not
+            // listed.
+            self.state.await_linearizable(deadline()).await?;
+            let tickets = self.replica.reader.outstanding_tickets(self.replica.reader.clock().now_ms());
+            tickets.map_err(|error| KvError::Storage { reason: error.to_string() }.into())
+        })
+    }
+
+    fn revoke_ticket(&self, id: TicketId) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            if !self.tickets().await?.iter().any(|ticket| ticket.id == id) {
+                return Err(ClusterError::UnknownTicket { id });
+            }
+            let request = ForwardRequest::RevokeTicket { id };
+            // Revoking a ticket again changes nothing.
+            let repeatable = true;
+            match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
+                ForwardReply::TicketRevoked => Ok(()),
+                other => panic!("the revocation of a ticket was answered with {other:?}"),
+            }
+        })
+    }
+
+    fn replace(&self, old: NodeId, new: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            let new_id = new.node_id;
+            // Catch up with the leader first. The new node is promoted only if the old member is a voter, and
+            // that must be decided from the current membership.
+            self.state.await_linearizable(deadline()).await?;
+            let look = |metrics: &Metrics| {
+                let membership = &metrics.membership_config;
+                let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+                (membership.get_node(&old).is_some(), voters)
+            };
+            let (is_member, voters) = observe::with_metrics(&self.replica.raft, look);
+            if !is_member || old == new_id {
+                return Err(ClusterError::UnknownNode { node_id: old });
+            }
+            match self.replica.cluster_version()? >= ClusterVersion::FOURTH {
+                true => self.change(ForwardRequest::AddSuccessor { old, new }).await?,
+                false => self.add_learner(new).await?,
+            };
+            let promote = voters.contains(&old).then_some(new_id).into_iter().collect();
+            let change =
+                MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
+            let changed = self.change_membership(change.clone()).await;
+            if let Err(ClusterError::ChangeInProgress | ClusterError::UnknownNode { .. }) = changed {
+                // These errors may mean that the leader has already begun or completed the replacement
+                // automatically. So wait for the old member to be removed, and check the result.
+                let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
+                let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
+                self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();
+                return self.confirm_change(&change, bound).await.map_or(changed, Ok);
+            }
+            changed
+        })
+    }
+
+    fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FinalizedForm, ClusterError>> {
+        Box::pin(async move {
+            self.state.await_linearizable(deadline()).await?;
+            version::ensure_leader_can_finalize(&self.replica)?;
+            let request = ForwardRequest::FinalizeUpgrade;
+            let repeatable = true;
+            match self
+                .state
+                .router
+                .lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS)
+                .await?
+            {
+                ForwardReply::Finalized(finalized) => {
+                    // Catch up with the leader, so that this node's status shows the new version.
+                    self.state.await_linearizable(deadline()).await.ok();
+                    Ok(finalized)
+                }
+                other => panic!("the end of an upgrade was answered with {other:?}"),
+            }
+        })
+    }
+
+    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move {
+            let raft = &self.replica.raft;
+            let before = observe::with_metrics(raft, |metrics| metrics.current_leader);
+            let request = ForwardRequest::TransferLeader(to);
+            let asked =
+                self.state.router.lead_or_forward(request, to.is_some(), limits::MEMBERSHIP_TIMEOUT_MS).await;
+            match asked {
+                Ok(ForwardReply::Leads { node_id }) if to.is_some_and(|to| to != node_id) => {
+                    Err(ClusterError::NotHandedOver {
+                        node_id,
+                        reason: "it won the election instead".to_owned(),
+                    })
+                }
+                Ok(ForwardReply::Leads { node_id }) => Ok(node_id),
+                Ok(other) => panic!("a transfer of the leadership was answered with {other:?}"),
+                // A successful transfer may depose the old leader before its reply arrives, so check whether
+                // the leader has changed as requested.
+                Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) => {
+                    let is_wanted = |now: NodeId| Some(now) != before && to.is_none_or(|to| to == now);
+                    let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(is_wanted);
+                    let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
+                    let waited = raft.wait(Some(bound)).metrics(taken, "another node leads").await;
+                    let leader = waited.ok().and_then(|metrics| metrics.current_leader);
+                    leader.ok_or_else(|| {
+                        KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS }.into()
+                    })
+                }
+                Err(error) => Err(error),
+            }
+        })
+    }
+
+    fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
+        Box::pin(async move {
+            demotion::ensure_effective(&self.replica, &change)?;
+            let began = Instant::now();
+            let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
+            let changed = self.change(ForwardRequest::ChangeMembership(change.clone())).await;
+            if let Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) = &changed
+                && let Some(made) = self.confirm_change(&change, bound.saturating_sub(began.elapsed())).await
+            {
+                return Ok(made);
+            }
+            changed
+        })
     }
 
     fn status(&self) -> Status {

@@ -7,7 +7,7 @@ use aspen_model::{ClusterError, JoinCall, NodeId, NodeInfo};
 use aspen_raft::consensus::membership::matched_index;
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_store::types::Vote;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, ServerState};
 
@@ -61,14 +61,13 @@ async fn a_fresh_node_is_passive(storage: Storage) {
 async fn a_panic_in_a_task_of_the_services_ends_that_member_alone(storage: Storage) {
     struct Panicking;
 
-    #[async_trait]
     impl ForwardHandler for Panicking {
-        async fn handle(&self, _: ForwardRequest) -> Result<ForwardReply, ClusterError> {
-            panic!("a broken invariant")
+        fn handle(&self, _: ForwardRequest) -> BoxFuture<'_, Result<ForwardReply, ClusterError>> {
+            Box::pin(async move { panic!("a broken invariant") })
         }
 
-        async fn join(&self, _: JoinCall) -> Result<NodeId, ClusterError> {
-            unreachable!("no node joins")
+        fn join(&self, _: JoinCall) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+            Box::pin(async move { unreachable!("no node joins") })
         }
     }
 

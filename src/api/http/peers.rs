@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use aspen_model::json::{AddPeersForm, KnownPeer, PeersForm};
 use aspen_model::{NodeId, Peer, SecretHash};
-use async_trait::async_trait;
 use axum::extract::State;
 use axum::{Extension, Json};
+use futures::future::BoxFuture;
 
 use super::extract::PathParam;
 use crate::Shared;
@@ -19,7 +19,6 @@ use crate::error::{ApiError, PeerError};
 
 /// The transport layer's operations that the API needs: creating and parsing tickets, and listing, adding and
 /// removing peers.
-#[async_trait]
 pub trait PeerExchange: Send + Sync + 'static {
     /// Returns this node's own ticket: a string with its public key and its current addresses.
     fn ticket(&self) -> String;
@@ -53,15 +52,15 @@ pub trait PeerExchange: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`PeerError::NotSaved`].
-    async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError>;
+    fn add_peers(&self, peers: Vec<Peer>) -> BoxFuture<'_, Result<(), PeerError>>;
 
     /// Disconnects and forgets a peer. The peer must have been added at runtime, and must not be a member.
     /// The default implementation always fails.
     ///
     /// # Errors
     /// [`PeerError::NotRemovable`] and [`PeerError::NotSaved`].
-    async fn remove_peer(&self, node_id: NodeId) -> Result<(), PeerError> {
-        Err(PeerError::NotRemovable { node_id })
+    fn remove_peer(&self, node_id: NodeId) -> BoxFuture<'_, Result<(), PeerError>> {
+        Box::pin(async move { Err(PeerError::NotRemovable { node_id }) })
     }
 }
 

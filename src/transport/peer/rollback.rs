@@ -5,7 +5,7 @@ use aspen_membership::lineage::comparison::{Question, Reply};
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::guard::Wire;
 use aspen_store::metadata::rollback::DurablePosition;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 
 use super::connection::call::call;
 use super::connection::dialer::Dialer;
@@ -15,7 +15,6 @@ use crate::wire::messages::{Compare, ReportDurablePosition};
 /// detect a node that has started on an older copy of its data directory.
 pub(crate) struct Witnesses(pub Dialer);
 
-#[async_trait]
 impl Wire for Witnesses {
     fn connected(&self) -> Vec<(NodeId, PublicKey)> {
         let book = self.0.book();
@@ -29,15 +28,26 @@ impl Wire for Witnesses {
         self.0.book().admitted(key).is_some()
     }
 
-    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
-        let request = ReportDurablePosition { boot, reached };
-        let limit = self.0.endpoint.timeouts.rpc;
-        call(self.0.callee(member), limit, |client| async move { client.rpc(request).await }).await.ok()
+    fn tell(
+        &self,
+        member: NodeId,
+        boot: u64,
+        reached: DurablePosition,
+    ) -> BoxFuture<'_, Option<DurablePosition>> {
+        Box::pin(async move {
+            let request = ReportDurablePosition { boot, reached };
+            let limit = self.0.endpoint.timeouts.rpc;
+            call(self.0.callee(member), limit, |client| async move { client.rpc(request).await }).await.ok()
+        })
     }
 
-    async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply> {
-        let request = Compare(question);
-        let limit = self.0.endpoint.timeouts.connect;
-        call(self.0.callee(leader), limit, |client| async move { client.rpc(request).await }).await.ok()?
+    fn compare(&self, leader: NodeId, question: Question) -> BoxFuture<'_, Option<Reply>> {
+        Box::pin(async move {
+            let request = Compare(question);
+            let limit = self.0.endpoint.timeouts.connect;
+            call(self.0.callee(leader), limit, |client| async move { client.rpc(request).await })
+                .await
+                .ok()?
+        })
     }
 }

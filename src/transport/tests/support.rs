@@ -28,8 +28,8 @@ use aspen_store::state::disk_space::Space;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::Proposal;
 use aspen_store::wal::{DiskLog, LOG_DIR};
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use iroh::endpoint::{ConnectError, Connection, ConnectionError, PortmapperConfig, SendStream, presets};
 use iroh::{Endpoint, EndpointAddr, RelayMode, SecretKey};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
@@ -84,38 +84,43 @@ pub(super) fn fatal() -> ForwardRequest {
     ForwardRequest::ChangeMembership(aspen_model::MembershipChange::default())
 }
 
-#[async_trait]
 impl ForwardHandler for Service {
-    async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
-        match request {
-            ForwardRequest::ReadIndex(_) => Ok(ForwardReply::ReadIndex(READ_INDEX)),
-            ForwardRequest::FinalizeUpgrade | ForwardRequest::LeaderView | ForwardRequest::Read(_) => {
-                Err(KvError::NotInitialized.into())
+    fn handle(&self, request: ForwardRequest) -> BoxFuture<'_, Result<ForwardReply, ClusterError>> {
+        Box::pin(async move {
+            self.asked.fetch_add(1, Ordering::SeqCst);
+            match request {
+                ForwardRequest::ReadIndex(_) => Ok(ForwardReply::ReadIndex(READ_INDEX)),
+                ForwardRequest::FinalizeUpgrade | ForwardRequest::LeaderView | ForwardRequest::Read(_) => {
+                    Err(KvError::NotInitialized.into())
+                }
+                ForwardRequest::IssueTicket { .. } => Ok(ForwardReply::TicketIssued { expires_at_ms: 1 }),
+                ForwardRequest::RevokeTicket { .. } => Ok(ForwardReply::TicketRevoked),
+                ForwardRequest::TransferLeader(_) => Ok(ForwardReply::Leads { node_id: NodeId(9) }),
+                ForwardRequest::Join(_) => Ok(ForwardReply::Joined { node_id: NodeId(9) }),
+                ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
+                    Err(ClusterError::NodeIdTaken { node_id: peer.node_id })
+                }
+                ForwardRequest::ReportDisk { .. } => Ok(ForwardReply::Noted),
+                ForwardRequest::RenewLeases(ids) | ForwardRequest::RenewLeasesWithVote(ids, _) => {
+                    Ok(ForwardReply::LeasesRenewed(vec![0; ids.len()]))
+                }
+                ForwardRequest::LeaseTime(_)
+                | ForwardRequest::IdleLeases
+                | ForwardRequest::LeaderFlushed(_) => Ok(ForwardReply::LeaseTime(None)),
+                ForwardRequest::Propose(_) => std::future::pending().await,
+                ForwardRequest::ChangeMembership(_)
+                | ForwardRequest::Reconcile(_)
+                | ForwardRequest::Apply(_) => {
+                    panic!("the handler was told to panic")
+                }
             }
-            ForwardRequest::IssueTicket { .. } => Ok(ForwardReply::TicketIssued { expires_at_ms: 1 }),
-            ForwardRequest::RevokeTicket { .. } => Ok(ForwardReply::TicketRevoked),
-            ForwardRequest::TransferLeader(_) => Ok(ForwardReply::Leads { node_id: NodeId(9) }),
-            ForwardRequest::Join(_) => Ok(ForwardReply::Joined { node_id: NodeId(9) }),
-            ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
-                Err(ClusterError::NodeIdTaken { node_id: peer.node_id })
-            }
-            ForwardRequest::ReportDisk { .. } => Ok(ForwardReply::Noted),
-            ForwardRequest::RenewLeases(ids) | ForwardRequest::RenewLeasesWithVote(ids, _) => {
-                Ok(ForwardReply::LeasesRenewed(vec![0; ids.len()]))
-            }
-            ForwardRequest::LeaseTime(_) | ForwardRequest::IdleLeases | ForwardRequest::LeaderFlushed(_) => {
-                Ok(ForwardReply::LeaseTime(None))
-            }
-            ForwardRequest::Propose(_) => std::future::pending().await,
-            ForwardRequest::ChangeMembership(_) | ForwardRequest::Reconcile(_) | ForwardRequest::Apply(_) => {
-                panic!("the handler was told to panic")
-            }
-        }
+        })
     }
 
-    async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
-        Err(if call.info.is_some() { KvError::NotInitialized.into() } else { JoinRefusal::UsedUp.into() })
+    fn join(&self, call: JoinCall) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move {
+            Err(if call.info.is_some() { KvError::NotInitialized.into() } else { JoinRefusal::UsedUp.into() })
+        })
     }
 }
 

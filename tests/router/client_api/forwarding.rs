@@ -14,8 +14,8 @@ use aspen_service::routing::abandoned::finish_abandoned;
 use aspen_store::mvcc::encoding::{encode_request, encode_with};
 use aspen_store::mvcc::logged::Trailer;
 use aspen_store::types::{Proposal, TypeConfig};
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use uuid::Uuid;
 
@@ -229,14 +229,13 @@ async fn an_abandoned_write_is_not_sent_to_the_next_leader(storage: Storage) {
 /// A node that gives the same answer to every request.
 struct Always(fn() -> Result<ForwardReply, ClusterError>);
 
-#[async_trait]
 impl ForwardHandler for Always {
-    async fn handle(&self, _: ForwardRequest) -> Result<ForwardReply, ClusterError> {
-        self.0()
+    fn handle(&self, _: ForwardRequest) -> BoxFuture<'_, Result<ForwardReply, ClusterError>> {
+        Box::pin(async move { self.0() })
     }
 
-    async fn join(&self, _: JoinCall) -> Result<NodeId, ClusterError> {
-        Err(KvError::NotInitialized.into())
+    fn join(&self, _: JoinCall) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move { Err(KvError::NotInitialized.into()) })
     }
 }
 

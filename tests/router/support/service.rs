@@ -16,7 +16,7 @@ use aspen_store::metadata::rollback::Process;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::disk_space::Space;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use ractor::{Actor, ActorRef};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -81,7 +81,6 @@ struct FabricForwarder {
     own: NodeId,
 }
 
-#[async_trait]
 impl Peers for FabricForwarder {
     fn process_of(&self, key: &PublicKey) -> Option<Process> {
         let is_its = |id: &NodeId| info(id.0).public_key == *key;
@@ -93,11 +92,17 @@ impl Peers for FabricForwarder {
         self.fabric.ids().into_iter().filter(|id| is_shut_out && *id != self.own).collect()
     }
 
-    async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<PriorKnowledge, ForwardError> {
-        let node_id = peer.node_id;
-        let met = self.fabric.connect(node_id);
-        let met = met.map(|_| PriorKnowledge::New);
-        met.map_err(|failure| ForwardError::Unreachable { node_id, reason: format!("{failure:?}") })
+    fn introduce<'a>(
+        &'a self,
+        peer: &'a Peer,
+        _timeout_ms: u64,
+    ) -> BoxFuture<'a, Result<PriorKnowledge, ForwardError>> {
+        Box::pin(async move {
+            let node_id = peer.node_id;
+            let met = self.fabric.connect(node_id);
+            let met = met.map(|_| PriorKnowledge::New);
+            met.map_err(|failure| ForwardError::Unreachable { node_id, reason: format!("{failure:?}") })
+        })
     }
 
     fn forget(&self, peer: &Peer) {
@@ -105,32 +110,33 @@ impl Peers for FabricForwarder {
     }
 }
 
-#[async_trait]
 impl Forwarder for FabricForwarder {
-    async fn forward(
+    fn forward(
         &self,
         leader: NodeId,
         request: ForwardRequest,
         timeout_ms: u64,
-    ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
-        let unreachable =
-            |failure| ForwardError::Unreachable { node_id: leader, reason: format!("{failure:?}") };
-        let no_answer = |reason: String| ForwardError::NoAnswer { node_id: leader, reason };
+    ) -> BoxFuture<'_, Result<Result<ForwardReply, ClusterError>, ForwardError>> {
+        Box::pin(async move {
+            let unreachable =
+                |failure| ForwardError::Unreachable { node_id: leader, reason: format!("{failure:?}") };
+            let no_answer = |reason: String| ForwardError::NoAnswer { node_id: leader, reason };
 
-        let message = match request {
-            ForwardRequest::LeaderView => Message::LeaderView,
-            ForwardRequest::Read(_) => Message::LeaderRead,
-            _ => Message::Forward,
-        };
-        let rpc = Rpc { from: self.own, to: leader, message };
-        self.fabric.depart(&rpc).await.map_err(unreachable)?;
-        let door = self.fabric.connect(leader).map_err(unreachable)?;
-        self.fabric.admit(&door, &rpc).map_err(unreachable)?;
-        let handler = door.forward.ok_or_else(|| no_answer("the node has no service".to_owned()))?;
-        let bound = Duration::from_millis(timeout_ms);
-        let answer = tokio::time::timeout(bound, handler.handle(request)).await;
-        let answer = answer.map_err(|_| no_answer(format!("nothing within {timeout_ms} ms")))?;
-        self.fabric.come_back(&rpc).await.map_err(|failure| no_answer(format!("{failure:?}")))?;
-        Ok(answer)
+            let message = match request {
+                ForwardRequest::LeaderView => Message::LeaderView,
+                ForwardRequest::Read(_) => Message::LeaderRead,
+                _ => Message::Forward,
+            };
+            let rpc = Rpc { from: self.own, to: leader, message };
+            self.fabric.depart(&rpc).await.map_err(unreachable)?;
+            let door = self.fabric.connect(leader).map_err(unreachable)?;
+            self.fabric.admit(&door, &rpc).map_err(unreachable)?;
+            let handler = door.forward.ok_or_else(|| no_answer("the node has no service".to_owned()))?;
+            let bound = Duration::from_millis(timeout_ms);
+            let answer = tokio::time::timeout(bound, handler.handle(request)).await;
+            let answer = answer.map_err(|_| no_answer(format!("nothing within {timeout_ms} ms")))?;
+            self.fabric.come_back(&rpc).await.map_err(|failure| no_answer(format!("{failure:?}")))?;
+            Ok(answer)
+        })
     }
 }

@@ -341,10 +341,6 @@ fn spans(offset: u64, count: usize) -> impl Iterator<Item = (u64, Range<usize>, 
     })
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock(&mutex)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

@@ -9,7 +9,7 @@ use aspen_model::{NodeId, Peer};
 use aspen_raft::forward::ForwardError;
 use aspen_raft::guard::Guard;
 use aspen_raft::peers::{Peers, PriorKnowledge};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 
 use super::announce::Announcer;
 use super::gossip::Gossip;
@@ -62,30 +62,39 @@ impl KnownPeers {
     }
 }
 
-#[async_trait]
 impl Peers for KnownPeers {
-    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<PriorKnowledge, ForwardError> {
-        let node_id = peer.node_id;
-        let unreachable = |reason: String| ForwardError::Unreachable { node_id, reason };
-        let before = match self.dialer.endpoint.book.lookup(node_id) {
-            Some(_) => PriorKnowledge::Known,
-            None => PriorKnowledge::New,
-        };
-        self.dialer.endpoint.book.declare(peer.clone()).map_err(|error| unreachable(error.to_string()))?;
-        let limit = Duration::from_millis(timeout_ms);
-        let met = match tokio::time::timeout(limit, self.meet(peer)).await {
-            Ok(Ok(())) => Ok(before),
-            Ok(Err(error @ LinkError::ConnectTimeout(_))) => {
-                let causes = self.dialer.endpoint.causes_of(&peer.info).await;
-                Err(unreachable(cause::append(error.to_string(), &causes)))
+    fn introduce<'a>(
+        &'a self,
+        peer: &'a Peer,
+        timeout_ms: u64,
+    ) -> BoxFuture<'a, Result<PriorKnowledge, ForwardError>> {
+        Box::pin(async move {
+            let node_id = peer.node_id;
+            let unreachable = |reason: String| ForwardError::Unreachable { node_id, reason };
+            let before = match self.dialer.endpoint.book.lookup(node_id) {
+                Some(_) => PriorKnowledge::Known,
+                None => PriorKnowledge::New,
+            };
+            self.dialer
+                .endpoint
+                .book
+                .declare(peer.clone())
+                .map_err(|error| unreachable(error.to_string()))?;
+            let limit = Duration::from_millis(timeout_ms);
+            let met = match tokio::time::timeout(limit, self.meet(peer)).await {
+                Ok(Ok(())) => Ok(before),
+                Ok(Err(error @ LinkError::ConnectTimeout(_))) => {
+                    let causes = self.dialer.endpoint.causes_of(&peer.info).await;
+                    Err(unreachable(cause::append(error.to_string(), &causes)))
+                }
+                Ok(Err(error)) => Err(unreachable(error.to_string())),
+                Err(_) => Err(unreachable(format!("no connection within {timeout_ms} ms"))),
+            };
+            if met.is_err() && before == PriorKnowledge::New {
+                self.forget(peer);
             }
-            Ok(Err(error)) => Err(unreachable(error.to_string())),
-            Err(_) => Err(unreachable(format!("no connection within {timeout_ms} ms"))),
-        };
-        if met.is_err() && before == PriorKnowledge::New {
-            self.forget(peer);
-        }
-        met
+            met
+        })
     }
 
     fn forget(&self, Peer { node_id, info }: &Peer) {
@@ -99,13 +108,15 @@ impl Peers for KnownPeers {
         self.dialer.cut_off(&self.dialer.book().forget_conflicting(peer));
     }
 
-    async fn connect(&self, node_id: NodeId) -> bool {
-        // No timeout is needed here, because a dial has its own.
-        let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
-        if is_met {
-            self.dialer.links.note_admitted_by(node_id);
-        }
-        is_met
+    fn connect(&self, node_id: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            // No timeout is needed here, because a dial has its own.
+            let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
+            if is_met {
+                self.dialer.links.note_admitted_by(node_id);
+            }
+            is_met
+        })
     }
 
     fn rejected_by(&self) -> BTreeSet<NodeId> {

@@ -15,8 +15,8 @@ use aspen_raft::forward::{
     ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder, SMALL_WRITE_MAX_BYTES,
 };
 use aspen_store::mutex::lock;
-use async_trait::async_trait;
 use futures::Stream;
+use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use prost::Message;
 use tokio::time::Instant;
@@ -84,22 +84,23 @@ pub struct Forwarding {
     streams: Arc<LeaderStreams>,
 }
 
-#[async_trait]
 impl Forwarder for Forwarding {
-    async fn forward(
+    fn forward(
         &self,
         leader: NodeId,
         request: ForwardRequest,
         timeout_ms: u64,
-    ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
-        let until = Instant::now() + Duration::from_millis(timeout_ms);
-        if request.is_control_call()
-            || matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_))
-        {
-            // The rare paths are boxed, so that the future of each forwarded write stays small.
-            return Box::pin(self.forward_alone(leader, request, until)).await;
-        }
-        self.stream_to(leader, Traffic::of(&request), until).await?.ask(request, until).await
+    ) -> BoxFuture<'_, Result<Result<ForwardReply, ClusterError>, ForwardError>> {
+        Box::pin(async move {
+            let until = Instant::now() + Duration::from_millis(timeout_ms);
+            if request.is_control_call()
+                || matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_))
+            {
+                // The rare paths are boxed, so that the future of each forwarded write stays small.
+                return Box::pin(self.forward_alone(leader, request, until)).await;
+            }
+            self.stream_to(leader, Traffic::of(&request), until).await?.ask(request, until).await
+        })
     }
 }
 

@@ -20,9 +20,8 @@ use aspen_raft::guard::{Caller, Guard, LeaderCheck, Wire};
 use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::{TypeConfig, Vote};
-use async_trait::async_trait;
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use openraft::raft::VoteRequest;
 use tokio::time::timeout;
 
@@ -81,7 +80,6 @@ pub struct Witnesses {
     network: Network,
 }
 
-#[async_trait]
 impl Wire for Witnesses {
     fn connected(&self) -> Vec<(NodeId, PublicKey)> {
         let Some(own) = self.network.station(self.own) else { return Vec::new() };
@@ -93,29 +91,38 @@ impl Wire for Witnesses {
         self.network.station(self.own).is_some_and(|own| own.admitted(key).is_some())
     }
 
-    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
-        let (way, limit, told) =
-            ((self.own, member, Lane::Control), self.network.0.timeouts.rpc, (boot, reached));
-        let answer = self.network.call(way, "reached", &told, limit, |handlers, (boot, reached)| {
-            async move {
-                let Checks { guard, key, .. } = handlers.checks?;
-                Some(guard.hear_reached(key, boot, reached).await)
-            }
-            .boxed()
-        });
-        answer.await.ok()?
+    fn tell(
+        &self,
+        member: NodeId,
+        boot: u64,
+        reached: DurablePosition,
+    ) -> BoxFuture<'_, Option<DurablePosition>> {
+        Box::pin(async move {
+            let (way, limit, told) =
+                ((self.own, member, Lane::Control), self.network.0.timeouts.rpc, (boot, reached));
+            let answer = self.network.call(way, "reached", &told, limit, |handlers, (boot, reached)| {
+                async move {
+                    let Checks { guard, key, .. } = handlers.checks?;
+                    Some(guard.hear_reached(key, boot, reached).await)
+                }
+                .boxed()
+            });
+            answer.await.ok()?
+        })
     }
 
-    async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply> {
-        let (way, limit) = ((self.own, leader, Lane::Control), self.network.0.timeouts.connect);
-        let answer = self.network.call(way, "compare", &question, limit, |handlers, question| {
-            async move {
-                let guard = handlers.checks?.guard;
-                guard.compare(question).await
-            }
-            .boxed()
-        });
-        answer.await.ok()?
+    fn compare(&self, leader: NodeId, question: Question) -> BoxFuture<'_, Option<Reply>> {
+        Box::pin(async move {
+            let (way, limit) = ((self.own, leader, Lane::Control), self.network.0.timeouts.connect);
+            let answer = self.network.call(way, "compare", &question, limit, |handlers, question| {
+                async move {
+                    let guard = handlers.checks?.guard;
+                    guard.compare(question).await
+                }
+                .boxed()
+            });
+            answer.await.ok()?
+        })
     }
 }
 
