@@ -1,13 +1,16 @@
-"""Clusters of Aspen or of etcd for tests.
+"""Starts, awaits, stops and kills the members of test clusters, and forms those clusters.
 
-`Aspen` and `Etcd` take fixed ports in a scenario's own network, and keep their data in the working directory.
-A scenario with several hosts uses `write_settings` and the commands. `start_joined` takes free ports on loopback.
+`Aspen` and `Etcd` are ready to use, on fixed ports in a scenario's own network. A scenario with other hosts or commands
+derives a class from `Cluster`, and lists its members with `write_settings` or `write_initial_cluster`. All of these
+keep their files in the working directory. A suite that has no network of its own uses `start_joined`.
 """
 
 import json
 import os
 import re
+import secrets
 import shutil
+import signal
 import ssl
 import subprocess
 from abc import ABC, abstractmethod
@@ -15,7 +18,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Generic, Self, TypeVar
 from urllib.request import Request, urlopen
 
 from host import PATIENCE_S, Host, Program, wait_for
@@ -25,19 +28,17 @@ DISK_RESERVE_BYTES = 32 * 1024 * 1024
 # etcd's default of 2 GiB is less than some scenarios store.
 ETCD_QUOTA_BYTES = 8 * 1024**3
 
+Member = TypeVar("Member")
 
-class Store(ABC):
-    """Members are numbered from 1. The end of a `with` block removes them."""
 
-    name: str
-    scheme = "http"
-    tls: ssl.SSLContext | None = None
-    token: str | None = None
+class Cluster(ABC, Generic[Member]):
+    """Runs a process for each member. The end of a `with` block removes them."""
 
-    def __init__(self, host: Host, size: int):
-        self.host = host
-        self.members = list(range(1, size + 1))
-        self.programs: dict[int, Program] = {}
+    name = "aspen"
+
+    def __init__(self, members: Iterable[Member]):
+        self.members = list(members)
+        self.programs: dict[Member, Program] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -45,15 +46,68 @@ class Store(ABC):
     def __exit__(self, *_: object) -> None:
         self.remove()
 
+    @abstractmethod
+    def host_of(self, member: Member) -> Host: ...
+
+    @abstractmethod
+    def command(self, member: Member) -> str: ...
+
+    @abstractmethod
+    def _serves(self, member: Member) -> bool:
+        """Whether the member serves its clients. An error of the connection or of HTTP means that it does not."""
+
+    def name_of(self, member: Member) -> str:
+        """The name of the member's log, and of the directory with its data."""
+        return f"{self.name}{member}"
+
+    def running(self) -> list[Member]:
+        return [member for member, program in self.programs.items() if program.poll() is None]
+
+    def launch(self, member: Member) -> None:
+        """Starts a member, and does not wait for it."""
+        self.programs[member] = self.host_of(member).start(self.name_of(member), self.command(member))
+
+    def await_service(self, member: Member, timeout_s: float = PATIENCE_S) -> None:
+        def serves() -> bool:
+            self.programs[member].assert_running()
+            return self._serves(member)
+
+        wait_for(f"{self.name_of(member)} to serve", serves, timeout_s, ignoring=(OSError, HTTPException))
+
+    def start(self, members: Iterable[Member]) -> None:
+        """Starts these members, and returns when all running members serve."""
+        for member in members:
+            self.launch(member)
+        for member in {*members, *self.running()}:
+            self.await_service(member)
+
+    def stop(self, member: Member, how: signal.Signals) -> None:
+        """Sends a signal to a member that must be running, and waits until it has exited."""
+        self.programs[member].assert_running()
+        self.programs[member].send_signal(how)
+        self.programs[member].wait(PATIENCE_S)
+
     def remove(self) -> None:
         """Kills the members and deletes their data."""
         for member, program in self.programs.items():
             program.kill()
             program.wait(PATIENCE_S)
-            shutil.rmtree(f"{self.name}{member}", ignore_errors=True)
+            shutil.rmtree(self.name_of(member), ignore_errors=True)
 
-    @abstractmethod
-    def command(self, member: int) -> str: ...
+
+class Store(Cluster[int]):
+    """A cluster on one host, whose members are numbered from 1. A member serves once it answers a linearizable read."""
+
+    scheme = "http"
+    tls: ssl.SSLContext | None = None
+    token: str | None = None
+
+    def __init__(self, host: Host, size: int):
+        super().__init__(range(1, size + 1))
+        self.host = host
+
+    def host_of(self, member: int) -> Host:
+        return self.host
 
     @staticmethod
     def address(member: int) -> str:
@@ -62,18 +116,7 @@ class Store(ABC):
     def urls(self) -> str:
         return ",".join(f"{self.scheme}://{self.address(member)}" for member in self.members)
 
-    def running(self) -> list[int]:
-        return [member for member, program in self.programs.items() if program.poll() is None]
-
-    def start(self, members: Iterable[int]) -> None:
-        """Returns when all running members serve linearizable reads."""
-        for member in members:
-            self.programs[member] = self.host.start(f"{self.name}{member}", self.command(member))
-        for member in {*members, *self.running()}:
-            wait_for(f"member {member} to serve", lambda member=member: self._serves(member))
-
     def _serves(self, member: int) -> bool:
-        self.programs[member].assert_running()
         return self.request(member, "/v3/kv/range", {"key": "AA=="}) is not None
 
     def request(self, member: int, path: str, body: dict[str, Any] | None = None) -> Any:
@@ -123,6 +166,20 @@ def write_settings(
     Path("aspen.toml").write_text(settings)
 
 
+def write_secret(name: str) -> str:
+    """Writes a random secret into a private file, and returns it."""
+    Path(name).touch(mode=0o600)
+    Path(name).write_text(secrets.token_hex(32))
+    return Path(name).read_text()
+
+
+def write_initial_cluster(addresses: list[str], settings: str) -> None:
+    """Writes aspen.toml for members that find each other at these iroh addresses, and share the file `secret`."""
+    # `aspen` follows only absolute paths in a node's settings.
+    secret = Path("secret").resolve()
+    Path("aspen.toml").write_text(f'initial_cluster = {addresses}\ncluster_secret_file = "{secret}"\n{settings}')
+
+
 def threads_flag(member: int) -> str:
     """Gives each cluster both runtimes, whatever the cores of this machine, unless ASPEN_THREADS is set."""
     return f"--threads={os.environ.get('ASPEN_THREADS', 4 if member % 2 else 1)}"
@@ -138,7 +195,6 @@ def founder_command(member: int, program: str = "aspen-node") -> str:
 
 
 class Aspen(Store):
-    name = "aspen"
     mixes_threads = True
 
     def __init__(self, host: Host, size: int = 3, settings: str = "", program: str = "aspen-node"):
