@@ -46,7 +46,7 @@ def wiped(store, member, replacement=None):
     if replacement:
         os.rename(replacement, f"aspen{member}")
     with cut_off(store, member):
-        store.programs[member] = store.host.start(f"aspen{member}", store.command(member))
+        store.launch(member)
         wait_for(f"member {member} to listen", lambda: store.request(member, "/version"))
         yield
 

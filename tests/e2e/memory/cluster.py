@@ -27,10 +27,6 @@ class Cluster(MeasuredAspen):
         """While this file exists, each sync of the member is delayed."""
         return Path(f"slow{member}")
 
-    def launch(self, member: int) -> None:
-        """Starts a member, and does not wait for it."""
-        self.programs[member] = self.host.start(f"aspen{member}", self.command(member))
-
     def save(self) -> None:
         """Stops the members, and keeps their data for `reset`."""
         for program in self.programs.values():

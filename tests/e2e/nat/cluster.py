@@ -1,8 +1,10 @@
 """Three voters behind NAT, and a learner on the public host that serves their relay."""
 
 import json
+import signal
 
-from host import Host, wait_for
+import stores
+from host import Host
 from network import CLIENT_ROUTER, PUBLIC_HOST, VOTERS, Network
 from stores import founder_command, node_command, threads_flag, write_settings
 
@@ -23,22 +25,28 @@ table ip learner {{
 """
 
 
-class Cluster:
+class Cluster(stores.Cluster[int]):
     def __init__(self, network: Network):
-        self.living = dict(network.voters)
+        super().__init__(VOTERS)
+        self.network, self.living = network, dict(network.voters)
         addresses = {node_id: f"{address}:4601" for node_id, address in VOTERS.items()}
         write_settings(network.public, addresses, relay_url=f"http://{RELAY}")
         network.public.run("nft --file -", LEARNER_RULES)
-        network.public.start(f"aspen{LEARNER}", f"{node_command(LEARNER)} --bootstrap manual --serve-relay {RELAY}")
-        ticket = wait_for("the learner's ticket", lambda: network.public.attempt("aspen ticket").stdout)
-        self.nodes = {
-            node_id: host.start(
-                f"aspen{node_id}", f"{founder_command(node_id)} {threads_flag(node_id)} --iroh-relay http://{RELAY}"
-            )
-            for node_id, host in self.living.items()
-        }
-        wait_for("the voters to serve", lambda: all(host.succeeds("aspen status") for host in self.living.values()))
-        self.aspen(f"member add-learner {ticket}")
+        self.start([LEARNER])
+        self.start(VOTERS)
+        self.aspen(f"member add-learner {network.public.run('aspen ticket')}")
+
+    def host_of(self, node_id: int) -> Host:
+        return self.network.voters.get(node_id, self.network.public)
+
+    def command(self, node_id: int) -> str:
+        if node_id == LEARNER:
+            return f"{node_command(LEARNER)} --bootstrap manual --serve-relay {RELAY}"
+        return f"{founder_command(node_id)} {threads_flag(node_id)} --iroh-relay http://{RELAY}"
+
+    def _serves(self, node_id: int) -> bool:
+        # Until the learner is added, it serves only its ticket.
+        return self.host_of(node_id).succeeds("aspen ticket" if node_id == LEARNER else "aspen status")
 
     def voter(self) -> Host:
         return next(iter(self.living.values()))
@@ -51,5 +59,5 @@ class Cluster:
         return any((member["node_id"], member["role"]) == (node_id, "leader") for member in members)
 
     def kill(self, node_id: int) -> None:
-        self.nodes[node_id].crash()
+        self.stop(node_id, signal.SIGKILL)
         del self.living[node_id]

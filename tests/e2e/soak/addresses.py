@@ -5,6 +5,7 @@ send buffer of the node's only UDP socket, where they can keep out the packets t
 """
 
 import itertools
+import signal
 import time
 from argparse import Namespace
 
@@ -61,7 +62,7 @@ def bring_back(cluster: Cluster, member: Member, within_s: float, addresses_coun
         member.switch_on()
         eventually(f"{member.name} to start", lambda: member.text("/livez"))
         began = time.monotonic()
-        member.await_service(within_s)
+        cluster.await_service(member, within_s)
         note(f"{member.name} served {time.monotonic() - began:.1f} s after its start")
         await_write(cluster, member)
     if addresses_count <= HARMLESS_DIAL_MAX_COUNT:
@@ -142,7 +143,7 @@ def long_dead(options: Namespace) -> None:
                 neighbour = f"neighbour replace {member.machine.address} lladdr {member.machine.mac} dev eth0"
                 batch(other.host, [neighbour])
             member.machine.unplug()
-            member.stop()
+            cluster.stop(member, signal.SIGKILL)
             time.sleep(CHEAP_AFTER_S)
             for other, before, now in zip(survivors, idle, upload_rates(survivors, DIAL_PERIOD_S), strict=True):
                 note(f"{other.name} sends {now:.1f} kB/s, and sent {before:.1f} kB/s when idle")

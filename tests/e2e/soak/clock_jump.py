@@ -64,8 +64,9 @@ def jump(cluster: Cluster, member: Member) -> None:
 
 def hang_and_restart(cluster: Cluster, member: Member) -> None:
     watchdog = Watchdog(member)
-    member.stop(signal.SIGTERM)
-    member.start(watchdog.environment)
+    cluster.stop(member, signal.SIGTERM)
+    member.environment = watchdog.environment
+    cluster.launch(member)
     eventually("a keep-alive", lambda: watchdog.fed_at)
     for count in range(1, JUMPS_MAX_COUNT + 1):
         cluster.without(member)[0].lead()
@@ -76,8 +77,9 @@ def hang_and_restart(cluster: Cluster, member: Member) -> None:
             note(f"{member.name} hung after jump {count}")
             break
     assert watchdog.has_expired(), "the member never hung. If noq no longer spins, delete this scenario"
-    member.stop()
-    member.start()
+    cluster.stop(member, signal.SIGKILL)
+    member.environment = ""
+    cluster.launch(member)
     cluster.await_voters()
     verify_writes(cluster, cluster.members)
 
@@ -92,6 +94,6 @@ def clock_jump(_: Namespace) -> None:
     """A member's monotonic clock jumps by a month. If the member hangs, its watchdog must expire."""
     with Cluster() as cluster:
         for member, threads_count in zip(cluster.members, THREADS_COUNTS, strict=False):
-            member.threads_count = threads_count
+            member.threads_flag = f"--threads={threads_count}"
             with phase(f"with threads = {threads_count}, a hung member stops its keep-alives, and a restart cures it"):
                 hang_and_restart(cluster, member)

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import os
 import re
 import signal
 import ssl
@@ -11,9 +10,11 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Self
 
-from host import PATIENCE_S, Program, wait_for
+import stores
+from host import PATIENCE_S, Host, Program, wait_for
 from lan import IPV4, PEER_PORT, Lan, Machine, assert_default_buffers, in_url
 from preload import Preload
+from stores import threads_flag, write_initial_cluster, write_secret
 
 CLIENT_PORT = 4600
 # It is longer than the node's own timeout for a read or a write.
@@ -27,7 +28,6 @@ LOG_FILTER = "info,iroh::_events::path::open=debug"
 OPENED_PATH = re.compile(rf"network_path=Ip\((?:\S+->)?\[?([0-9a-f.:]+?)\]?:{PEER_PORT}\)")
 
 SETTINGS = f"""
-cluster_secret_file = "secret"
 http_token_file = "token"
 http_addr = "[::]:{CLIENT_PORT}"
 tls_cert = "node.pem"
@@ -38,26 +38,13 @@ storage_options.disk_reserve_bytes = 8388608
 """
 
 
-class Refused(Exception):
-    """A node has answered with an error."""
-
-
-FAILURES = (Refused, OSError, HTTPException)
-
-
 def b64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
 def eventually(what: str, condition, timeout_s: float = PATIENCE_S):
     """Waits for a condition whose requests may fail meanwhile."""
-    return wait_for(what, condition, timeout_s, POLL_S, ignoring=FAILURES)
-
-
-def write_secret(name: str) -> str:
-    Path(name).touch(mode=0o600)
-    Path(name).write_text(os.urandom(24).hex())
-    return Path(name).read_text()
+    return wait_for(what, condition, timeout_s, POLL_S, ignoring=(OSError, HTTPException))
 
 
 def request(connection: HTTPConnection, token: str | None, path: str, body: dict | None = None) -> str:
@@ -67,7 +54,7 @@ def request(connection: HTTPConnection, token: str | None, path: str, body: dict
     reply = connection.getresponse()
     text = reply.read().decode()
     if reply.status != 200:
-        raise Refused(f"{path} at {connection.host}: status {reply.status}: {text[:300]}")
+        raise HTTPException(f"{path} at {connection.host}: status {reply.status}: {text[:300]}")
     return text
 
 
@@ -81,29 +68,22 @@ class Member:
         self.data.parent.mkdir()
         self.host.run(f"mount --types tmpfs --options size={DISK_MIB}m,mode=700 tmpfs {self.data.parent}")
         self.preload = Preload(self.name)
-        self.threads_count = 4 if machine.number % 2 else 1
-        self.program: Program | None = None
+        # The member has these from its next start on.
+        self.threads_flag = threads_flag(machine.number)
+        self.environment = ""
 
-    def start(self, environment: str = "") -> None:
-        flags = f"--config aspen.toml --data-dir {self.data} --threads {self.threads_count}"
-        # Linux may divide CPU time among sessions. In one session, all members would get as much as one service does.
-        self.program = self.host.start(self.name, f"setsid {self.preload.env} {environment} aspen-node {flags}")
-        self._log_offset = 0
-        self._peer_addresses: set[str] = set()
-
-    def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
-        self.program.assert_running()
-        self.program.send_signal(how)
-        self.program.wait(PATIENCE_S)
+    @property
+    def program(self) -> Program:
+        return self.cluster.programs[self]
 
     def switch_off(self) -> None:
         self.machine.unplug()
-        self.stop()
+        self.cluster.stop(self, signal.SIGKILL)
         self.cluster.lan.forget_neighbours()
 
     def switch_on(self) -> None:
         self.machine.plug()
-        self.start()
+        self.cluster.launch(self)
 
     def connect(self, source: str | None = None) -> HTTPSConnection:
         self.program.assert_running()
@@ -124,9 +104,6 @@ class Member:
     def node_id(self) -> int:
         return eventually(f"the ID of {self.name}", lambda: self.call("/health")["node_id"])
 
-    def await_service(self, timeout_s: float = PATIENCE_S) -> None:
-        eventually(f"{self.name} to serve", lambda: self.call("/v3/kv/range", {"key": b64("any")}), timeout_s)
-
     def lead(self) -> None:
         def leads() -> bool:
             health = self.call("/health")
@@ -135,6 +112,10 @@ class Member:
             return self.call("/health")["role"] == "leader"
 
         eventually(f"{self.name} to lead", leads)
+
+    def forget_log(self) -> None:
+        self._log_offset = 0
+        self._peer_addresses: set[str] = set()
 
     def peer_addresses(self) -> set[str]:
         """All addresses at which this process has had a path to a peer."""
@@ -147,21 +128,21 @@ class Member:
         return self._peer_addresses
 
 
-class Cluster:
+class Cluster(stores.Cluster[Member]):
     """Keeps its files in the working directory. It runs during a `with` block."""
 
     def __init__(self, size: int = 3, network=IPV4, settings: str = ""):
         self.lan = Lan(network)
-        self.members = [Member(self, self.lan.add_machine()) for _ in range(size)]
+        super().__init__(Member(self, self.lan.add_machine()) for _ in range(size))
         # The value of each write that `writes.py` has had acknowledged.
         self.acknowledged: dict[str, str] = {}
         self.token = write_secret("token")
         self.password = write_secret("password")
         write_secret("secret")
         self._make_certificates()
-        hosts = json.dumps([f"{in_url(member.machine.address)}:{PEER_PORT}" for member in self.members])
+        addresses = [f"{in_url(member.machine.address)}:{PEER_PORT}" for member in self.members]
         root = f'users.root.password_file = "{Path("password").resolve()}"'
-        Path("aspen.toml").write_text(f"initial_cluster = {hosts}\n{root}\n{SETTINGS}{settings}")
+        write_initial_cluster(addresses, f"{root}\n{SETTINGS}{settings}")
 
     def _make_certificates(self) -> None:
         openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 36500"
@@ -175,18 +156,33 @@ class Cluster:
         self.tls.check_hostname = False
 
     def __enter__(self) -> Self:
-        for member in self.members:
-            member.start()
+        self.start(self.members)
         self.await_voters()
         for member in self.members:
             assert_default_buffers(member.host)
         return self
 
     def __exit__(self, *_: object) -> None:
-        for member in self.members:
-            member.program.kill()
-            member.program.wait(PATIENCE_S)
+        self.remove()
         self.lan.remove()
+
+    def host_of(self, member: Member) -> Host:
+        return member.host
+
+    def name_of(self, member: Member) -> str:
+        return member.name
+
+    def command(self, member: Member) -> str:
+        flags = f"--config aspen.toml --data-dir {member.data} {member.threads_flag}"
+        # Linux may divide CPU time among sessions. In one session, all members would get as much as one service does.
+        return f"setsid {member.preload.env} {member.environment} aspen-node {flags}"
+
+    def _serves(self, member: Member) -> bool:
+        return bool(member.call("/v3/kv/range", {"key": b64("any")}))
+
+    def launch(self, member: Member) -> None:
+        super().launch(member)
+        member.forget_log()
 
     def without(self, *members: Member) -> list[Member]:
         return [member for member in self.members if member not in members]
@@ -197,5 +193,5 @@ class Cluster:
             return all((state["voters"], state["learners"]) == (len(states), 0) for state in states)
 
         for member in self.members:
-            member.await_service()
+            self.await_service(member)
         eventually("all members to vote", all_vote)

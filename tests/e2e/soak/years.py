@@ -37,17 +37,16 @@ def restart_and_heal(cluster: Cluster, member: Member, year: int) -> None:
     """The member is stopped and killed. Then it is rolled back or wiped, and replaces itself."""
     node_id = member.node_id()
     for how in (signal.SIGTERM, signal.SIGKILL):
-        member.stop(how)
+        cluster.stop(member, how)
         shutil.copytree(member.data, f"copies/{how.name}")
-        member.start()
-        member.await_service()
+        cluster.start([member])
         await_write(cluster, member)
-    member.stop()
+    cluster.stop(member, signal.SIGKILL)
     shutil.rmtree(member.data)
     if year % 2:
         shutil.move("copies/SIGTERM", member.data)
     shutil.rmtree("copies")
-    member.start()
+    cluster.launch(member)
     eventually(f"{member.name} to get a new ID", lambda: member.call("/health")["node_id"] != node_id)
     cluster.await_voters()
 

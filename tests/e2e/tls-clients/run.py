@@ -14,6 +14,7 @@ from pathlib import Path
 import scenario
 from host import Host, wait_for
 from scenario import phase
+from stores import Store, write_initial_cluster
 
 PROGRAMS = shlex.quote(str(Path(__file__).parent / "clients"))
 ETCDCTL = "etcdctl --dial-timeout 10s --command-timeout 60s"
@@ -46,7 +47,7 @@ FAKETIME = (
     f"env LD_PRELOAD={next(Path('/usr/lib').glob('*/faketime/libfaketimeMT.so.1'))} FAKETIME_DONT_FAKE_MONOTONIC=1 "
     f"FAKETIME_FORCE_MONOTONIC_FIX=0 FAKETIME_TIMESTAMP_FILE={CLOCK} FAKETIME_CACHE_DURATION=1"
 )
-ASPEN = f"{FAKETIME} ASPEN_CONFIG={ADDRESSES[0]}.toml aspen"
+ASPEN = f"{FAKETIME} ASPEN_CONFIG=aspen.toml aspen"
 
 
 def replace(path, *lines):
@@ -63,33 +64,33 @@ def reload(node):
     wait_for("the reload", lambda: node.log.read_text().count(done) > before)
 
 
-class Cluster:
-    def __init__(self, host):
-        self.host = host
-        for address in ADDRESSES:
-            Path(f"{address}.toml").write_text(f"""
-                initial_cluster = {ADDRESSES}
-                cluster_secret_file = "{SECRET}"
-                auto_tls = true
-                network_profile = "wan"
-                http_addr = "{address}:4600"
-                iroh_addr = "{address}:4601"
-                data_dir = "{address}"
-            """)
-        self.nodes = [host.start(each, f"{FAKETIME} aspen-node --config {each}.toml") for each in ADDRESSES]
-        self.await_members()
+class Cluster(Store):
+    def __init__(self, host: Host):
+        super().__init__(host, len(ADDRESSES))
+        write_initial_cluster(ADDRESSES, 'auto_tls = true\nnetwork_profile = "wan"')
+        self.start(self.members)
 
-    def await_members(self):
-        """Waits until each member serves with a certificate that is valid by the cluster's clock."""
-        self.host.run(f"{ASPEN} wait-ready --addr {','.join(f'https://{each}' for each in ADDRESSES)}")
+    @staticmethod
+    def address(member: int) -> str:
+        return f"{ADDRESSES[member - 1]}:4600"
+
+    def command(self, member: int) -> str:
+        addresses = f"--http-addr {self.address(member)} --iroh-addr {ADDRESSES[member - 1]}:4601"
+        return f"{FAKETIME} aspen-node --config aspen.toml --data-dir aspen{member} {addresses}"
+
+    def _serves(self, member: int) -> bool:
+        """Fails unless the member comes to serve with a certificate that is valid by the cluster's clock."""
+        self.host.run(f"{ASPEN} wait-ready --addr https://{self.address(member)}")
+        return True
 
     def move_clock(self, offset):
         replace(CLOCK, offset)
-        self.await_members()
+        for member in self.members:
+            self.await_service(member)
 
     def change_secret(self, *lines):
         replace(SECRET, *lines)
-        for node in self.nodes:
+        for node in self.programs.values():
             reload(node)
 
     def put(self, client, url, ca, launcher=""):
