@@ -1,13 +1,15 @@
 """Checks the dashboard, the alerts and the documented metrics against real nodes. run.sh runs it."""
 
-import contextlib
 import json
+import os
 import re
-import tempfile
+import signal
 from pathlib import Path
 
 from etcd_metrics import check_etcd_metrics
-from servers import Cluster, Prometheus, run, wait_until_none
+from host import Host
+from scenario import run
+from servers import Cluster, Prometheus, wait_until_none
 
 ROOT = Path(__file__).resolve().parents[3]
 MONITORING = ROOT / "nixos/monitoring"
@@ -35,8 +37,8 @@ def unexported(prometheus, query):
 
 def dashboard_problems(prometheus, cluster):
     # Latencies exist only while requests arrive.
-    cluster.aspen("put", "greeting", "hello")
-    cluster.aspen("get", "greeting")
+    cluster.aspen("put greeting hello")
+    cluster.aspen("get greeting")
     dashboard = json.loads((MONITORING / "dashboard.json").read_text())
     variable = next(variable for variable in dashboard["templating"]["list"] if variable["name"] == "job")
     metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", variable["query"]).groups()
@@ -87,7 +89,7 @@ def check_links():
 def check(cluster, prometheus):
     expect = prometheus.expect
     expect("Prometheus scrapes three voters", "count(etcd_server_is_learner == 0) == 3", "sum(aspen_is_serving) == 3")
-    cluster.aspen("lease", "grant", "3600")
+    cluster.aspen("lease grant 3600")
     wait_until_none("every panel shows data", lambda: dashboard_problems(prometheus, cluster))
     wait_until_none("every alert finds its metrics and is quiet", lambda: rule_problems(prometheus))
     expect(
@@ -101,14 +103,14 @@ def check(cluster, prometheus):
         "min(aspen_store_leases) >= 1",
     )
     check_etcd_metrics(cluster, prometheus)
-    for address in cluster.nodes:
-        page = cluster.get(address, "/metrics")
-        run("promtool", "check", "metrics", input=page)
+    for member in cluster.members:
+        page = cluster.metrics(member)
+        cluster.host.run("promtool check metrics", page)
         check_documented(prometheus, page)
     print("ok  promtool accepts /metrics, and the manual lists the alerts and the names of etcd")
 
-    for process in list(cluster.nodes.values())[1:]:
-        process.kill()
+    for member in set(cluster.members) - {cluster.leader()}:
+        cluster.stop(member, signal.SIGKILL)
     raised = (f'ALERTS{{alertname="{name}"}}' for name in ("AspenNodeDown", "AspenNoLeader", "AspenNodeNotServing"))
     expect("the alerts notice a lost quorum", "sum(etcd_server_is_leader) == 0", *raised)
     expect("sends to both lost members fail", "count(rate(etcd_network_peer_sent_failures_total[10s]) > 0.01) == 2")
@@ -116,16 +118,9 @@ def check(cluster, prometheus):
 
 def main():
     check_links()
-    with contextlib.ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        try:
-            cluster = Cluster(stack, home)
-            check(cluster, Prometheus(stack, home, cluster, MONITORING / "alerts.yml"))
-        except Exception:
-            for log in home.glob("*.log"):
-                print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n", flush=True)
-            raise
+    cluster = Cluster(Host(os.getpid()))
+    check(cluster, Prometheus(cluster, MONITORING / "alerts.yml"))
 
 
 if __name__ == "__main__":
-    main()
+    run(main)

@@ -3,9 +3,10 @@
 import math
 import os
 import subprocess
-from contextlib import ExitStack
+from pathlib import Path
 
-from servers import TIMEOUT_S, Cluster, Prometheus, start
+from host import Program
+from servers import TIMEOUT_S, Cluster, Prometheus
 
 PUT_COUNT = 10
 VALUE_BYTES = 100_000
@@ -30,22 +31,22 @@ KEY = field(1, b"key")
 
 
 class Client:
-    """Calls the first node through curl, so that every byte is known."""
+    """Calls the leader through curl, so that every byte is known."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
+        self.cluster, self.address = cluster, cluster.address(cluster.leader())
         self.call_count = self.message_bytes = self.response_bytes = 0
 
     def command(self, path: str, body: bytes, token: str | None = None) -> list[str]:
         kind = "json" if path.startswith("v3/") else "grpc"
         self.call_count += 1
-        file = self.cluster.home / f"request{self.call_count}"
+        file = Path(f"request{self.call_count}")
         file.write_bytes(body if kind == "json" else len(body).to_bytes(5, "big") + body)
         return [
-            *("curl", "-sS", "--http2", "--noproxy", "*", "--cacert", str(self.cluster.cert)),
-            *("-H", f"authorization: Bearer {token or self.cluster.token.read_text()}"),
+            *("curl", "-sS", "--http2", "--noproxy", "*", "--cacert", "cert.pem"),
+            *("-H", f"authorization: Bearer {token or self.cluster.token}"),
             *("-H", f"content-type: application/{kind}", "--data-binary", f"@{file}"),
-            f"https://{next(iter(self.cluster.nodes))}/{path}",
+            f"https://{self.address}/{path}",
         ]
 
     def call(self, path: str, body: bytes, token: str | None = None) -> None:
@@ -101,11 +102,11 @@ def check_endings(client: Client, prometheus: Prometheus) -> None:
     client.call("etcdserverpb.KV/Put", KEY, token="wrong")
     client.call("v3/kv/range", b'{"key": "a2V5"}')
     client.call("v3/kv/range", b'{"key": "a2V5", "revision": 1000000}')
-    with ExitStack() as stack:
-        watches = {"etcdserverpb.Watch/Watch": field(1, KEY), "v3/watch": b'{"create_request": {"key": "a2V5"}}'}
-        for path, body in watches.items():
-            start(stack, client.cluster.home / "watch.out", *client.command(path, body))
-        prometheus.expect("open streams are counted", f"{open_streams('Watch')} == 2")
+    watches = {"etcdserverpb.Watch/Watch": field(1, KEY), "v3/watch": b'{"create_request": {"key": "a2V5"}}'}
+    watchers = [Program("watch", client.command(path, body)) for path, body in watches.items()]
+    prometheus.expect("open streams are counted", f"{open_streams('Watch')} == 2")
+    for watcher in watchers:
+        watcher.crash()
     prometheus.expect(
         "refused and cancelled calls are handled with their codes",
         "sum(grpc_server_started_total) == sum(grpc_server_handled_total)",

@@ -1,19 +1,23 @@
 """Three nodes with TLS and a token, and a Prometheus that scrapes them as docs/operating/monitoring.md describes."""
 
 import json
-import os
-import secrets
-import socket
 import ssl
-import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
+from pathlib import Path
 
-from host import wait_for
-from stores import start_joined
+from host import Host, wait_for
+from stores import Aspen, write_secret
 
 TIMEOUT_S = 60
+PROMETHEUS = "127.0.0.1:9090"
+SETTINGS = """
+http_token_file = "token"
+tls_cert = "cert.pem"
+tls_key = "key.pem"
+storage_options.scrub_interval_s = 1
+"""
 
 
 def wait_until_none(what, problems):
@@ -28,70 +32,53 @@ def wait_until_none(what, problems):
     print(f"ok  {what}", flush=True)
 
 
-def run(*command, **options):
-    return subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE, timeout=TIMEOUT_S, **options).stdout
+class Cluster(Aspen):
+    scheme = "https"
 
-
-def start(stack, log, *command):
-    """Starts a server, which ends with the ExitStack."""
-    with log.open("w") as output:
-        process = stack.enter_context(subprocess.Popen(command, stdout=output, stderr=output))
-    stack.callback(process.kill)
-    return process
-
-
-class Cluster:
-    def __init__(self, stack, home):
-        self.home = home
-        self.cert, self.key, self.token = home / "cert.pem", home / "key.pem", home / "token"
-        self.token.touch(mode=0o600)
-        self.token.write_text(secrets.token_hex(32))
-        (home / "node.toml").write_text("storage_options.scrub_interval_s = 1\n")
-        run(
-            *"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=aspen".split(),
-            *("-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"),
-            *("-keyout", self.key, "-out", self.cert),
-            stderr=subprocess.STDOUT,
+    def __init__(self, host: Host):
+        self.token = write_secret("token")
+        host.run(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=aspen"
+            " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout key.pem -out cert.pem"
         )
-        flags = ["--config", home / "node.toml", "--http-token-file", self.token]
-        flags += ["--tls-cert", self.cert, "--tls-key", self.key]
-        self.client_flags = ["--ca-cert", self.cert, "--token-file", self.token]
-        self.nodes = {node.address: node for node in start_joined(stack, home, [flags] * 3, self.client_flags)}
+        self.tls = ssl.create_default_context(cafile="cert.pem")
+        super().__init__(host, settings=SETTINGS)
 
-    def aspen(self, *words):
-        addresses = ",".join(f"https://{address}" for address in self.nodes)
-        flags = ("--addr", addresses, *self.client_flags)
-        return run("aspen", *flags, *words, env={**os.environ, "XDG_STATE_HOME": str(self.home)})
+    def _serves(self, member: int) -> bool:
+        # Neither this method nor `leader` may use etcd's API, because the test counts its calls.
+        return self.request(member, "/readyz") is not None
 
-    def get(self, address, path):
-        headers = {"authorization": f"Bearer {self.token.read_text()}"}
-        request = urllib.request.Request(f"https://{address}{path}", headers=headers)
-        context = ssl.create_default_context(cafile=self.cert)
-        with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=context) as answer:
+    def leader(self) -> int:
+        return wait_for("a leader", lambda: (self.request(1, "/cluster") or {}).get("leader"))
+
+    def aspen(self, command: str) -> str:
+        return self.host.run(f"aspen --addr {self.urls()} --ca-cert cert.pem --token-file token {command}")
+
+    def metrics(self, member: int) -> str:
+        headers = {"authorization": f"Bearer {self.token}"}
+        request = urllib.request.Request(f"https://{self.address(member)}/metrics", headers=headers)
+        with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=self.tls) as answer:
             return answer.read().decode()
 
 
 class Prometheus:
-    def __init__(self, stack, home, cluster, rules):
-        token = home / "prometheus.token"
-        token.write_text(cluster.aspen(*"client add prometheus --read-only --prefix prometheus/ --token".split()))
+    def __init__(self, cluster, rules):
+        token = Path("prometheus.token")
+        token.write_text(cluster.aspen("client add prometheus --read-only --prefix prometheus/ --token"))
         job = {
             "job_name": "aspen",
             "scheme": "https",
-            "tls_config": {"ca_file": str(cluster.cert)},
+            "tls_config": {"ca_file": "cert.pem"},
             "authorization": {"credentials_file": str(token)},
-            "static_configs": [{"targets": list(cluster.nodes)}],
+            "static_configs": [{"targets": list(map(cluster.address, cluster.members))}],
         }
         intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
-        config = home / "prometheus.yml"
+        config = Path("prometheus.yml")
         config.write_text(json.dumps({"global": intervals, "rule_files": [str(rules)], "scrape_configs": [job]}))
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.address = f"127.0.0.1:{free.getsockname()[1]}"
-        flags = f"--config.file={config}", f"--storage.tsdb.path={home}/tsdb", f"--web.listen-address={self.address}"
-        start(stack, home / "prometheus.log", "prometheus", *flags)
+        cluster.host.start("prometheus", f"prometheus --config.file={config} --web.listen-address={PROMETHEUS}")
 
     def api(self, path, **parameters):
-        url = f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
+        url = f"http://{PROMETHEUS}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
         try:
             with urllib.request.urlopen(url, timeout=TIMEOUT_S) as answer:
                 return json.load(answer)["data"]
