@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from network import PREFIX_LENGTH, address
+from stores import DISK_RESERVE_BYTES
 
 NIXOS_TESTS = Path(__file__).parents[3] / "nixos" / "tests"
 # For tests alone, as everyone can read them.
@@ -14,9 +15,6 @@ KEYS = json.loads((NIXOS_TESTS / "keys.json").read_text())
 IROH_PORT = 4601
 RELAY_PORT = 4602
 FLEET = ("node1", "node2", "node3")
-# The hosts are on the disk of the machine that runs them, which may have little room left: they keep less of it
-# free than a machine of their own would.
-DISK_RESERVE_BYTES = 32 * 1024 * 1024
 FAKETIME_LIBRARY = f"/usr/lib/{os.uname().machine}-linux-gnu/faketime/libfaketime.so.1"
 
 # What openFirewall amounts to. Everything else that comes from outside is dropped.

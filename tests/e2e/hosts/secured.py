@@ -9,9 +9,10 @@ import shlex
 from pathlib import Path
 
 from driver import Driver, subtest
-from machines import DISK_RESERVE_BYTES, FIREWALL, Host
+from machines import FIREWALL, Host
 from manual import DOCS, blocks, fill_in
 from network import address
+from stores import DISK_RESERVE_BYTES
 
 RECIPE = "operating/secured-cluster.md"
 ACCESS = "access.md"
@@ -111,6 +112,8 @@ def boot(machines: dict[str, Driver]) -> None:
 
 
 class SecuredCluster:
+    """It is no `stores.Cluster`, because the manual's commands and the packaged units that start it are under test."""
+
     def __init__(self, machines: dict[str, Driver]):
         self.machines = machines
         self.desk = machines[DESK]
