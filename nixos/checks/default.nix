@@ -22,8 +22,7 @@ let
     name: inputs: command:
     own.aspen-node.overrideAttrs (old: {
       pname = "aspen-${name}";
-      # The tests also read the documents, and check each file that those name.
-      src = self;
+      src = (import ../packages/source.nix { inherit lib; }).lints;
       nativeBuildInputs = old.nativeBuildInputs ++ inputs;
       buildPhase = command;
       installPhase = "touch $out";
@@ -86,6 +85,8 @@ let
       )
       {
         tests = tests.overrideAttrs {
+          # The tests also read the documents, and check each file that those name.
+          src = self;
           builtAfter =
             lib.attrValues (removeAttrs untimed lintNames) ++ lib.catAttrs "driver" (lib.attrValues runs);
         };
@@ -133,6 +134,8 @@ let
 
     # Options and values of the releases.
     releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
+
+    sources = pkgs.callPackage ./sources.nix { package = own.aspen-node; };
 
     schedules = pkgs.callPackage ./schedules.nix { };
 

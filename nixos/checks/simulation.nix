@@ -4,7 +4,7 @@ rustPlatform.buildRustPackage {
   pname = "aspen-simulation";
   inherit ((lib.importTOML ../../Cargo.toml).workspace.package) version;
 
-  src = import ../packages/source.nix { inherit lib; };
+  src = (import ../packages/source.nix { inherit lib; }).simulation;
   cargoLock.lockFile = ../../tests/sim/Cargo.lock;
   cargoRoot = "tests/sim";
   buildAndTestSubdir = "tests/sim";

@@ -22,7 +22,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
   pname = "aspen-node";
   inherit (manifest) version;
 
-  src = import ./source.nix { inherit lib; };
+  src = (import ./source.nix { inherit lib; }).programs;
   cargoLock.lockFile = ../../Cargo.lock;
 
   buildType = "packages";

@@ -1,17 +1,58 @@
-# The files that the programs, the tools and the simulation are built from; a change of any other does not rebuild them.
-# Cargo also needs every member of the workspace, and the targets whose paths it has to find.
+# The files that each build reads. A change of any other file does not repeat that build. The check `sources` guards them.
 { lib }:
-lib.fileset.toSource {
-  root = ../..;
-  fileset = lib.fileset.unions [
-    ../../Cargo.lock
-    ../../Cargo.toml
-    ../../benches/storage
-    ../../scripts/tools
-    ../../src
-    ../../tests/features
-    ../../tests/messages
-    ../../tests/router
-    ../../tests/sim
-  ];
+let
+  inherit (lib.fileset) difference fileFilter unions;
+
+  # Unit tests that have left their module's file are in tests.rs, and in a directory `tests` beside it.
+  unitTests = lib.filter (file: lib.match "(.*/)?tests(\\.rs|/.*)" (relative file) != null) (
+    lib.fileset.toList ../../src
+  );
+  relative = lib.path.removePrefix ../..;
+
+  files = rec {
+    programs = unions [
+      ../../Cargo.lock
+      ../../Cargo.toml
+      ../../scripts/tools/man-pages
+      ../../scripts/tools/netwatch
+      (difference ../../src (unions (unitTests ++ [ (fileFilter (file: file.hasExt "md") ../../src) ])))
+      # To load the workspace, Cargo needs each member's manifest, and each target whose path it has to find.
+      ../../benches/storage/main.rs
+      ../../tests/features
+      ../../tests/messages/Cargo.toml
+      ../../tests/router/Cargo.toml
+    ];
+
+    simulation = unions [
+      programs
+      ../../tests/sim
+    ];
+
+    lints = unions [
+      programs
+      ../../benches
+      ../../clippy.toml
+      ../../examples
+      ../../rustfmt.toml
+      ../../scripts/tools
+      (unions unitTests)
+      (difference ../../tests ../../tests/e2e)
+      # The code of the tests includes these.
+      ../../docs/http-admin.md
+      ../../docs/http-api.md
+      ../../docs/reference/errors.md
+      ../module/reloadable.json
+      ../units/aspen.service
+    ];
+  };
+in
+lib.mapAttrs (
+  _: fileset:
+  lib.fileset.toSource {
+    root = ../..;
+    inherit fileset;
+  }
+) files
+// {
+  inherit files;
 }

@@ -7,7 +7,7 @@ rustPlatform.buildRustPackage {
   pname = "aspen-tools";
   inherit (manifest) version;
 
-  src = import ./source.nix { inherit lib; };
+  src = (import ./source.nix { inherit lib; }).programs;
   cargoLock.lockFile = ../../Cargo.lock;
 
   cargoBuildFlags = [ "--package=aspen-netwatch" ];
