@@ -31,7 +31,12 @@
       nixosModules = {
         default = self.nixosModules.aspen;
         aspen =
-          { pkgs, ... }:
+          {
+            config,
+            extendModules,
+            pkgs,
+            ...
+          }:
           {
             # The module system takes modules with the same key once, however often they are imported.
             key = "${toString ./flake.nix}#nixosModules.aspen";
@@ -39,7 +44,15 @@
             imports = [ ./nixos/module.nix ];
             # The overlay's package is built with the machine's nixpkgs, which may cross-compile.
             services.aspen.package = lib.mkDefault (
-              pkgs.aspen-node or self.packages.${pkgs.stdenv.hostPlatform.system}.aspen-node
+              pkgs.aspen-node or (import ./nixos/module/fallback-package.nix {
+                inherit
+                  lib
+                  config
+                  extendModules
+                  pkgs
+                  ;
+                package = self.packages.${pkgs.stdenv.hostPlatform.system}.aspen-node;
+              })
             );
           };
       };

@@ -15,6 +15,13 @@ let
   );
   denyWarnings = lib.optionalString (!isRustNewer) "--deny warnings";
 
+  # The machines of the checks share the flake's package. The module's fallback would compile Aspen once more, without Hiqlite.
+  module = {
+    imports = [ self.nixosModules.aspen ];
+    # This outranks the fallback, and yields to a package that a check names.
+    services.aspen.package = lib.mkOverride 900 own.aspen-node;
+  };
+
   withRoot = pkgs.callPackage ./with-root.nix { };
 
   # A build of the package in which cargo does something else.
@@ -48,9 +55,8 @@ let
     let
       test =
         (import ../tests {
-          inherit lib;
+          inherit lib module;
           inherit (pkgs) testers;
-          module = self.nixosModules.aspen;
         }).${name};
       run = {
         driver = "${test.driver}";
@@ -128,12 +134,17 @@ let
 
     # What the module refuses. That is known once this is evaluated.
     refusals = pkgs.callPackage ./refusals.nix {
-      module = self.nixosModules.aspen;
+      inherit module;
       withoutHiqlite = own.aspen-node.override { features = [ ]; };
     };
 
     # Options and values of the releases.
-    releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
+    releases = pkgs.callPackage ./releases.nix { inherit module; };
+
+    fallback = pkgs.callPackage ./fallback.nix {
+      module = self.nixosModules.aspen;
+      package = own.aspen-node;
+    };
 
     sources = pkgs.callPackage ./sources.nix { package = own.aspen-node; };
 
@@ -141,10 +152,10 @@ let
 
     configurations = pkgs.callPackage ./configurations.nix {
       inherit (self.inputs) nixpkgs;
-      module = self.nixosModules.aspen;
+      inherit module;
     };
 
-    monitoring = pkgs.callPackage ../monitoring/check.nix { module = self.nixosModules.aspen; };
+    monitoring = pkgs.callPackage ../monitoring/check.nix { inherit module; };
 
     # The units, by the systemd of this nixpkgs.
     units =

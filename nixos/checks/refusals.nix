@@ -3,7 +3,6 @@
 {
   lib,
   nixos,
-  pkgs,
   runCommand,
   module,
   withoutHiqlite,
@@ -691,14 +690,6 @@ let
       "test: a node that waits to be added is reachable" =
         expect (evaluate { settings.bootstrap = "manual"; }).services.aspen.settings.iroh_addr
           "0.0.0.0:4601";
-      "test: the overlay's package is preferred" =
-        expect
-          (evaluateWith { _module.args.pkgs = lib.mkForce (pkgs // { aspen-node = withoutHiqlite; }); } { })
-          .services.aspen.package.features
-          [ ];
-      "test: importing twice" =
-        expect (evaluateWith module { }).services.aspen.package.pname
-          "aspen-node";
       "test: the highest port" = expect (hasRightTypes { settings.http_addr = "[::1]:65535"; }) true;
       "test: a public key in capitals that another node has" =
         expect

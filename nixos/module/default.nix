@@ -105,7 +105,14 @@ in
   options.services.aspen = {
     enable = lib.mkEnableOption "a node of Aspen, a replicated key-value store";
 
-    package = lib.mkPackageOption pkgs "aspen-node" { };
+    package = lib.mkPackageOption pkgs "aspen-node" {
+      extraDescription = ''
+        Without the overlay, the flake's module uses the flake's package, and builds it without Hiqlite. It keeps Hiqlite
+        if an option, a setting or `aspen.service` names it, if that unit has an `ExecStart=` or `EnvironmentFile=` of
+        yours, or if you replace {file}`/etc/aspen/aspen.toml`. Set this option if you select Hiqlite in any other way,
+        such as a drop-in file.
+      '';
+    };
 
     nodeId = mkOption {
       type = types.nullOr types.ints.positive;
@@ -348,7 +355,7 @@ in
               "hiqlite"
             ];
             default = "raft";
-            description = "What replicates the data. `hiqlite` needs a package that has it built in, as the default one has.";
+            description = "What replicates the data. With `hiqlite`, the default {option}`package` has that backend built in.";
           };
           client_keys = mkOption {
             type = types.listOf (types.either types.str types.attrs);
