@@ -1,6 +1,6 @@
 //! Reports the health of a node's disk, from its free space and the latency of its syncs.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, DiskStatus, limits};

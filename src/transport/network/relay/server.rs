@@ -207,7 +207,7 @@ impl RelayAccess {
                 }
                 let peer = client.id.fmt_short();
                 tracing::info!(%peer, "the relay disconnects {peer}, which is no longer admitted");
-                lock(&service.clients).disconnect(client.id, Some(*connection_id));
+                service.clients().disconnect(client.id, Some(*connection_id));
             }
         }
     }
