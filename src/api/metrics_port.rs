@@ -12,10 +12,11 @@
 //! - Each page of metrics is rendered at most once in `PAGE_MAX_AGE_MS`, and its readers share the bytes.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::limits;
+use aspen_store::mutex::lock_anyway;
 use axum::Router;
 use axum::http::header;
 use axum::routing::{MethodRouter, get};
@@ -106,7 +107,7 @@ fn page(
 ) -> MethodRouter<Arc<Shared>> {
     let last: Arc<Mutex<Option<(Instant, Bytes)>>> = Arc::default();
     get(move || async move {
-        let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock_anyway(&last);
         last.take_if(|(at, _)| at.elapsed() >= Duration::from_millis(PAGE_MAX_AGE_MS));
         let (_, text) = last.get_or_insert_with(|| (Instant::now(), render().into()));
         ([(header::CONTENT_TYPE, content_type)], text.clone())

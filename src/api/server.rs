@@ -45,11 +45,12 @@ use std::convert::Infallible;
 use std::io::{self, Cursor};
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub(crate) use aspen_access::peer_uid;
 use aspen_model::limits;
+use aspen_store::mutex::lock_anyway;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -308,14 +309,14 @@ async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Ser
     let (stream, certificate) = match unless(&server.shutdown, handshake).await {
         Some(Ok(accepted)) => accepted,
         Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-            let mut failed = server.failed_handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut failed = lock_anyway(&server.failed_handshakes);
             if let Some(count) = failed.note(Instant::now()) {
                 tracing::warn!(count, "a TLS handshake with {addr} failed: {error}");
             }
             return;
         }
         Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut && !known.is_for_probe => {
-            let mut late = server.late_handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut late = lock_anyway(&server.late_handshakes);
             if let Some(count) = late.note(Instant::now()) {
                 tracing::warn!(
                     count,
@@ -333,7 +334,7 @@ async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Ser
     tokio::select! {
         biased;
         reason = tls.withdrawn(certificate) => {
-            let mut withdrawn = server.withdrawn_certificates.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut withdrawn = lock_anyway(&server.withdrawn_certificates);
             if let Some(count) = withdrawn.note(Instant::now()) {
                 let name = certificate.name.escape_debug();
                 tracing::warn!(count, "disconnected the client '{name}' at {addr}, which needs a new certificate: {reason}");

@@ -11,9 +11,10 @@
 //! - A node with another name has no session with a release before 0.1.8, which would call the wrong actor.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use aspen_model::NodeId;
+use aspen_store::mutex::lock_anyway;
 use aspen_store::runtime::threads;
 
 /// In the name of a node server, this stands before the name of the node's control actor. It must stay
@@ -33,7 +34,7 @@ struct Claim(NodeId);
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        TAKEN.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        lock_anyway(&TAKEN).remove(&self.0);
     }
 }
 
@@ -50,7 +51,7 @@ impl ActorName {
 
     /// Chooses the name for the calling thread's node: the released one, unless another node has it.
     pub(crate) fn claim(node_id: NodeId, boot: u64) -> Self {
-        let is_free = TAKEN.lock().unwrap_or_else(PoisonError::into_inner).insert(node_id);
+        let is_free = lock_anyway(&TAKEN).insert(node_id);
         if !is_free {
             return Self::unique(node_id, boot);
         }

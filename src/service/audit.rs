@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use aspen_model::request::Op;
 use aspen_model::{AuditRecord, KvError, Noop, Request, limits};
+use aspen_store::mutex::lock;
 use aspen_store::runtime;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -129,13 +130,13 @@ impl AuditLog {
     }
 
     fn routines(&self) -> MutexGuard<'_, Routines> {
-        self.routines.lock().expect("no holder panics")
+        lock(&self.routines)
     }
 
     /// Records that a user has read the catalog (leases, users, roles and clients), which includes password
     /// hashes. Does nothing if this node has recently recorded such a read by that user.
     pub fn note_catalog(&self, user: &str) {
-        let mut readers = self.catalog_readers.lock().expect("no holder panics");
+        let mut readers = lock(&self.catalog_readers);
         readers.retain(|_, recorded| recorded.elapsed().as_secs() < CATALOG_RECORD_INTERVAL_S);
         if !readers.contains_key(user) {
             readers.insert(user.to_owned(), Instant::now());
@@ -169,13 +170,13 @@ impl AuditLog {
         // log, but such a backup belongs to the old, lost cluster.
         let is_of_lost_cluster = stored_ms > 0 && last(RECOVERY_ACTION, stored_ms).await.ok()?.is_some();
         let last_ms = Some(if is_of_lost_cluster { 0 } else { stored_ms });
-        *self.last_backup_ms.lock().expect("no holder panics") = last_ms;
+        *lock(&self.last_backup_ms) = last_ms;
         last_ms
     }
 
     /// The backup time that [`Self::last_backup_ms`] found most recently. It does not read the state.
     pub fn known_backup_ms(&self) -> Option<u64> {
-        *self.last_backup_ms.lock().expect("no holder panics")
+        *lock(&self.last_backup_ms)
     }
 
     /// Returns the newest `count` audit records from this node's own state, oldest first.

@@ -21,7 +21,7 @@ pub mod vouchers;
 mod window;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_model::{ClusterId, Founding, NodeId, NodeInfo, Peer, PublicKey, WindowTimer};
 use redb::{
@@ -40,7 +40,7 @@ use crate::files::corruption::Kind;
 use crate::files::db::{self, OpenDatabaseError, guarded};
 use crate::files::disk::{Disk, METADATA_FILE, RealDisk};
 use crate::files::format::record;
-use crate::mutex::lock;
+use crate::mutex::{lock, lock_anyway};
 
 /// The page cache size for the metadata database. It is small, because that database has only a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
@@ -596,7 +596,7 @@ impl Metadata {
         &self,
         change: impl FnOnce(&mut Table<'_, &'static str, &'static [u8]>) -> Result<(), redb::Error>,
     ) -> Result<(), MetadataError> {
-        let mut open = self.0.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock_anyway(&self.0.database);
         let database = open.take().map_or_else(|| self.reopen(), Ok)?;
         guarded(&self.0.path, || {
             let mut transaction = database.begin_write()?;
@@ -624,7 +624,7 @@ impl Metadata {
 
     fn lock_writing(&self) -> MutexGuard<'_, ()> {
         // A poisoned lock is harmless, because the values in memory change only after a write has succeeded.
-        self.0.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.0.writing)
     }
 
     fn lock(&self) -> MutexGuard<'_, Changing> {

@@ -12,9 +12,10 @@
 //!   writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_store::mutex::lock_anyway;
 use axum::extract::Request;
 use tokio::time::Instant;
 
@@ -159,7 +160,7 @@ impl OpenAccount {
     /// exceeded, reading from `connection` is paused, because refusals take memory too.
     fn refuse(&self, connection: &Connection) -> ApiError {
         let per_second = u32::try_from(self.capacity_bytes / BYTES_PER_REFUSAL).unwrap_or(u32::MAX);
-        let mut end = self.refusals_end.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut end = lock_anyway(&self.refusals_end);
         let now = Instant::now();
         *end = (*end).clamp(now, now + 2 * REFUSAL_BURST) + Duration::from_secs(1) / per_second;
         connection.inflow.pause_until(now + end.duration_since(now + REFUSAL_BURST));

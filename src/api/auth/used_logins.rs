@@ -9,8 +9,9 @@
 //! - A refused use extends nothing.
 //! - The table is in memory, and holds at most `USED_LOGINS_MAX_COUNT` logins.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use aspen_store::mutex::lock_anyway;
 use lru::LruCache;
 
 use super::user_token::Login;
@@ -45,7 +46,7 @@ impl UsedLogins {
         // A time far in the future does not count either. Otherwise a token from a clock that is far ahead
         // would stay valid until that date.
         let is_recent = |at_ms: &u64| now_ms.abs_diff(*at_ms) < TOKEN_TTL_MS;
-        let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = lock_anyway(&self.0);
         if !is_recent(&login.issued_at_ms) && !used.peek(&login.id).is_some_and(is_recent) {
             return false;
         }

@@ -12,10 +12,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_access::connection_limit::Source;
+use aspen_store::mutex::lock_anyway;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout};
 
@@ -79,7 +80,7 @@ impl Backoff {
 
     /// Returns whether a redial may be served now, and if so makes the next one wait.
     fn take_turn(&self) -> bool {
-        let mut next_at = self.next_redial_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next_at = lock_anyway(&self.next_redial_at);
         let now = Instant::now();
         if now < *next_at {
             return false;
@@ -95,7 +96,7 @@ impl Backoff {
     }
 
     fn closed_at(&self) -> MutexGuard<'_, HashMap<Source, Instant>> {
-        self.closed_at.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.closed_at)
     }
 }
 

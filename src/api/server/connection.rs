@@ -22,10 +22,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use aspen_model::PublicKey;
+use aspen_store::mutex::lock_anyway;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -261,7 +262,7 @@ impl Connection {
 
     /// Whether the connection comes from another machine, and none of its requests was authorized yet.
     pub(crate) fn is_unauthenticated(&self) -> bool {
-        self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        lock_anyway(&self.unauthenticated).is_some()
     }
 
     /// Returns the address under which the limits count this connection's socket.
@@ -277,7 +278,7 @@ impl Connection {
     /// always may. Any other connection needs one of the slots that are reserved for addresses from which a
     /// client has authenticated before. This call tries to take such a slot.
     pub(crate) fn try_keep(&self) -> bool {
-        let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unauthenticated = lock_anyway(&self.unauthenticated);
         let Some(slot) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
     }
@@ -286,7 +287,7 @@ impl Connection {
     /// unauthenticated connections then no longer count it or apply to it.
     pub(crate) fn note_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
-            self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).take();
+            lock_anyway(&self.unauthenticated).take();
             self.authenticated.cancel();
             if let Some(origin) = &self.origin {
                 origin.note_authenticated();

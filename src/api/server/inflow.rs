@@ -2,9 +2,10 @@
 //! one body may get no data while others do. While the count keeps growing, that body may be waiting for its
 //! turn rather than stalled.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use aspen_store::mutex::lock_anyway;
 use tokio::time::Instant;
 
 /// Tracks how many bytes and which request bodies have arrived on one HTTP/2 connection. The byte count also
@@ -20,17 +21,13 @@ pub(crate) struct Inflow {
 impl Inflow {
     /// Makes the connection's reader pause until `end`, once it has passed its current batch of frames to h2.
     pub(crate) fn pause_until(&self, end: Instant) {
-        *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+        *lock_anyway(&self.paused_until) = Some(end);
     }
 
     /// Clears the pause that `pause_until` has requested, and returns its end time. Returns `None` if no
     /// pause was requested or its end has passed.
     pub(crate) fn take_pause(&self) -> Option<Instant> {
-        self.paused_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
-            .filter(|end| *end > Instant::now())
+        lock_anyway(&self.paused_until).take().filter(|end| *end > Instant::now())
     }
 
     pub(crate) fn add(&self, bytes: usize) {

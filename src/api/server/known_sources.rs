@@ -9,11 +9,12 @@
 //! authorizes a request.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
+use aspen_store::mutex::lock_anyway;
 
 /// Maximum number of client addresses that are remembered. It equals the highest possible connection limit.
 /// This many addresses take about 4 MiB.
@@ -48,12 +49,12 @@ impl KnownSources {
 
 impl Origin {
     pub(crate) fn is_known(&self) -> bool {
-        let sources = self.known.authenticated_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let sources = lock_anyway(&self.known.authenticated_at);
         sources.get(&self.source).is_some_and(|at| at.elapsed() < Duration::from_millis(KNOWN_SOURCE_TTL_MS))
     }
 
     pub(super) fn note_authenticated(&self) {
-        let mut sources = self.known.authenticated_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = lock_anyway(&self.known.authenticated_at);
         // If the table is full, empty it. That closes no connection, and an address is added again when a
         // client next authenticates from it.
         if sources.len() == KNOWN_SOURCES_MAX_COUNT {

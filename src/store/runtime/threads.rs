@@ -17,6 +17,8 @@ use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Metadata, NoopRecorder, Recorder, SharedString, Unit,
 };
 
+use crate::mutex::lock_anyway;
+
 thread_local! {
     static CURRENT: OnceCell<Arc<NodeThreads>> = const { OnceCell::new() };
 }
@@ -75,7 +77,7 @@ pub fn spawn<T: Send + 'static>(
 pub fn keep_until_ended(value: impl Send + 'static) {
     CURRENT.with(|current| {
         if let Some(threads) = current.get() {
-            threads.kept.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(value));
+            lock_anyway(&threads.kept).push(Box::new(value));
         }
     });
 }

@@ -5,8 +5,10 @@
 //! range. Code that applies a request must never read this time.
 
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant;
+
+use crate::mutex::lock_anyway;
 
 /// The cluster's time, as one member knows it.
 #[derive(Debug, Default)]
@@ -19,7 +21,7 @@ impl ClusterClock {
     /// range from `confine` if one was set.
     pub fn now_ms(&self) -> u64 {
         let own_ms = aspen_model::clock::now_ms();
-        let range_ms = self.range_ms.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let range_ms = lock_anyway(&self.range_ms).clone();
         let Some((at, range_ms)) = range_ms else { return own_ms };
         let passed_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         own_ms.max(range_ms.start().saturating_add(passed_ms)).min(range_ms.end().saturating_add(passed_ms))
@@ -28,6 +30,6 @@ impl ClusterClock {
     /// Sets the range to which `now_ms` clamps this machine's time. The range is for the present moment, and
     /// from then on advances with the monotonic clock.
     pub fn confine(&self, range_ms: RangeInclusive<u64>) {
-        *self.range_ms.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), range_ms));
+        *lock_anyway(&self.range_ms) = Some((Instant::now(), range_ms));
     }
 }

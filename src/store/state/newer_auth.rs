@@ -5,11 +5,12 @@
 //! that applies log entries never reads the copy.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::mutex::lock_anyway;
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::AuthMark;
@@ -78,6 +79,6 @@ impl NewerAuth {
 
     /// Locks `copy`. Poisoning is ignored, because no code panics under this lock.
     fn lock(&self) -> MutexGuard<'_, Option<(AuthMark, Tables)>> {
-        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.copy)
     }
 }

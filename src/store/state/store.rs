@@ -61,6 +61,7 @@ use crate::files::corruption::{CorruptionAlarm, FaultLocation, StorageFault};
 use crate::files::disk::{self, Disk, RealDisk};
 use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
+use crate::mutex::lock_anyway;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Revisions;
 use crate::mvcc::listing::Censuses;
@@ -550,11 +551,11 @@ impl Store {
     /// Locks the table writer. Poisoning is ignored, because a panic under this lock already raises the
     /// corruption alarm, which stops the node.
     fn writer(&self) -> MutexGuard<'_, TableWriter> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.writer)
     }
 
     fn checkpointer(&self) -> MutexGuard<'_, Checkpointer> {
-        self.checkpointer.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.checkpointer)
     }
 
     /// Makes the applied changes visible to readers, and starts a checkpoint early if many changes are only

@@ -6,13 +6,14 @@
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub(crate) use super::pacing::STEP_MAX_BYTES;
 use super::pacing::{Step, ThrottlePolicy};
 use crate::files::durability::fsync_monitor::{LogSyncs, SyncedFile};
 use crate::files::durability::watermarks::Watermarks;
+use crate::mutex::lock_anyway;
 
 /// Counters from which a throttle computes how much the node's files have grown during background work. The
 /// state's database file grows because the work keeps a read transaction open, which prevents the reuse of
@@ -158,7 +159,7 @@ impl<W: Write, S: Fn() -> io::Result<()>> ThrottledWriter<W, S> {
 
 impl<W: Write, S: Fn() -> io::Result<()>> Write for ThrottledWriter<W, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut throttle = self.throttle.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut throttle = lock_anyway(&self.throttle.0);
         // Write only as much of the buffer as the current step of the throttle still allows.
         let written = self.file.write(&bytes[..bytes.len().min(throttle.left_bytes())])?;
         if throttle.count(written) {

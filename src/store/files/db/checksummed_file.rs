@@ -34,6 +34,7 @@ use crate::files::disk::locks::locks_of;
 use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
+use crate::mutex::lock_anyway;
 
 /// The size of a block, which is the range of the file that one checksum covers. It equals redb's smallest
 /// page.
@@ -319,7 +320,7 @@ impl Checked {
     }
 
     fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
-        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.unsynced)
     }
 
     fn reaches(&self, end: u64) -> bool {

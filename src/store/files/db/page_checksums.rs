@@ -12,11 +12,12 @@
 //!   verified page.
 //! - The checksums take five bytes of memory for each block of the file.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use twox_hash::XxHash3_128;
 
 use super::header::{COMMIT_OFFSETS, FORMAT_VERSION, intact_commit};
+use crate::mutex::lock_anyway;
 
 /// The size of the smallest page, and of the page that holds the file's header.
 const BLOCK_BYTES: u64 = 4096;
@@ -157,7 +158,7 @@ impl PageChecksums {
     }
 
     fn lock(&self) -> MutexGuard<'_, Expected> {
-        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.expected)
     }
 }
 

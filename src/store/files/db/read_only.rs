@@ -13,13 +13,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::{BackendError, Builder, Database, StorageBackend};
 
 use super::{guarded, header};
 use crate::files::corruption::{FaultLocation, StorageFault};
 use crate::files::disk::{Disk, DiskFile, RealDisk};
+use crate::mutex::lock_anyway;
 
 const BLOCK_BYTES: u64 = super::checksummed_file::BLOCK_BYTES as u64;
 
@@ -80,7 +81,7 @@ pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Resul
 
 impl Layers {
     fn above(&self) -> MutexGuard<'_, Above> {
-        self.above.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.above)
     }
 
     /// Reads from the underlying file, ignoring the writes in memory. Bytes from the offset `above.visible`

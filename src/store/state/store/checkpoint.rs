@@ -5,8 +5,8 @@
 //! changes in one transaction.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use aspen_model::ClusterVersion;
@@ -16,6 +16,7 @@ use tracing::{error, warn};
 use super::Store;
 use super::backlog::BacklogFile;
 use crate::files::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
+use crate::mutex::lock_anyway;
 use crate::mvcc::admissions;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
@@ -161,7 +162,7 @@ impl Store {
     /// belong to replies and watch events that are still being sent. A view that needs revisions which have
     /// since been compacted keeps its old tables, unless it has expired or memory is short.
     fn move_views(&self) -> Result<(), StateError> {
-        let _moving = self.moving_views.lock().unwrap_or_else(PoisonError::into_inner);
+        let _moving = lock_anyway(&self.moving_views);
         let open = self.views.all();
         if open.is_empty() && self.views.retained_bytes() == 0 {
             return Ok(());

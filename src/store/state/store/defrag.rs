@@ -16,8 +16,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use bytesize::ByteSize;
@@ -34,6 +34,7 @@ use crate::files::background::throttle::{STEP_MAX_BYTES, ThrottledWriter};
 use crate::files::corruption::{FaultLocation, StorageFault};
 use crate::files::disk;
 use crate::files::format::blocks::{BlockError, Part, read_block};
+use crate::mutex::lock_anyway;
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
@@ -180,7 +181,7 @@ impl Store {
     /// - A new snapshot is so large that the file cannot have much free space.
     /// - The last measurement is still valid.
     fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
-        let mut last = self.defrag_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock_anyway(&self.defrag_check);
         let file_bytes = self.file_bytes()?;
         let tables = self.tables();
         let mut known_bytes = 0;

@@ -11,7 +11,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use futures::future::BoxFuture;
 
@@ -21,6 +21,7 @@ use super::new_database::NewDatabase;
 use super::{NEW_STATE_FILE, OpenStore, Store};
 use crate::apply::batch::StateSummary;
 use crate::copies::snapshot::{IncomingSnapshot, SnapshotBytes, SnapshotData};
+use crate::mutex::lock_anyway;
 use crate::mvcc::admissions;
 use crate::mvcc::tables::TableWriter;
 use crate::runtime;
@@ -137,6 +138,6 @@ impl Store {
     }
 
     fn installing(&self) -> MutexGuard<'_, Option<NewDatabase>> {
-        self.installing.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.installing)
     }
 }

@@ -1,13 +1,14 @@
 //! Writes the state into a snapshot.
 
 use std::io::{self, BufWriter, Write};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use super::within_space::snapshot_within;
 use super::{Store, catch_panic};
 use crate::copies::snapshot::growing::GrowingFile;
 use crate::copies::snapshot::{SnapshotData, format};
 use crate::files::background::throttle::ThrottledWriter;
+use crate::mutex::lock_anyway;
 use crate::mvcc::head;
 use crate::mvcc::tables::Tables;
 use crate::types::{SnapshotMeta, StoredMembership};
@@ -62,7 +63,7 @@ impl Store {
     }
 
     fn snapshotting(&self) -> MutexGuard<'_, ()> {
-        self.snapshotting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_anyway(&self.snapshotting)
     }
 
     fn write_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
