@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::request::Op;
@@ -103,7 +103,7 @@ impl AuditLog {
             Err(error) => record.failed(error),
         };
         log(&record);
-        let record = if is_routine { self.routines().share(&record) } else { record };
+        let record = if is_routine { lock(&self.routines).share(&record) } else { record };
         if !self.try_record(&record).await {
             self.record_later(record);
         }
@@ -121,16 +121,12 @@ impl AuditLog {
     fn log_event(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
         let record = self.replica.audit_record(user, action, detail).done();
         log(&record);
-        if self.count_routine(&record) { self.routines().share(&record) } else { record }
+        if self.count_routine(&record) { lock(&self.routines).share(&record) } else { record }
     }
 
     /// Counts an operation, and returns whether it is a routine part of backups.
     fn count_routine(&self, record: &AuditRecord) -> bool {
-        record.action.starts_with(BACKUP_ACTION) && self.routines().count(record)
-    }
-
-    fn routines(&self) -> MutexGuard<'_, Routines> {
-        lock(&self.routines)
+        record.action.starts_with(BACKUP_ACTION) && lock(&self.routines).count(record)
     }
 
     /// Records that a user has read the catalog (leases, users, roles and clients), which includes password

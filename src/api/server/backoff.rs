@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aspen_access::connection_limit::Source;
@@ -90,13 +90,9 @@ impl Backoff {
     }
 
     fn is_redial(&self, source: Source) -> bool {
-        self.closed_at()
+        lock_anyway(&self.closed_at)
             .get(&source)
             .is_some_and(|at| at.elapsed() < Duration::from_millis(REDIAL_SOURCE_TTL_MS))
-    }
-
-    fn closed_at(&self) -> MutexGuard<'_, HashMap<Source, Instant>> {
-        lock_anyway(&self.closed_at)
     }
 }
 
@@ -111,7 +107,7 @@ impl Drop for Admitted<'_> {
         if self.is_closed_by_client {
             return;
         }
-        let mut closed_at = self.backoff.closed_at();
+        let mut closed_at = lock_anyway(&self.backoff.closed_at);
         // A full table is emptied. An address that still redials is added again with its next connection.
         if closed_at.len() == REDIAL_SOURCES_MAX_COUNT {
             closed_at.clear();

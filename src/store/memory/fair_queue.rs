@@ -18,7 +18,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::ReplyShare;
@@ -121,7 +121,7 @@ impl FairQueue {
 
     /// Returns a permit for `amount` if it fits now and no other request is waiting.
     pub fn try_acquire(&self, amount: usize) -> Option<Permit> {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
     }
 
@@ -142,22 +142,22 @@ impl FairQueue {
         loop {
             match tokio::time::timeout(timeout.saturating_sub(since.elapsed()), &mut granted).await {
                 Ok(permit) => return permit.ok(),
-                Err(_) => since = self.lock().moved_at.filter(|at| *at > since)?,
+                Err(_) => since = lock(&self.0).moved_at.filter(|at| *at > since)?,
             }
         }
     }
 
     pub fn usage(&self) -> Usage {
-        self.lock().usage
+        lock(&self.0).usage
     }
 
     pub fn has_waiter_of(&self, is_meant: impl Fn(Flow) -> bool) -> bool {
-        self.lock().backlogs.keys().copied().any(is_meant)
+        lock(&self.0).backlogs.keys().copied().any(is_meant)
     }
 
     /// Restarts the timeouts of all waiters, because the holder of a permit has made progress with its work.
     pub fn note_progress(&self) {
-        self.lock().moved_at = Some(Instant::now());
+        lock(&self.0).moved_at = Some(Instant::now());
     }
 
     /// Changes the capacity. Permits that were already granted stay valid, even if they exceed it.
@@ -167,7 +167,7 @@ impl FairQueue {
 
     /// Runs `change` on the queue's state, and then grants permits to the waiting requests that now fit.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let result = change(&mut state);
         let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
         // Release the lock before passing the permits on. If a waiter has gone, its permit is dropped below,
@@ -177,10 +177,6 @@ impl FairQueue {
             grant.send(Permit { queue: self.clone(), amount }).ok();
         }
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.0)
     }
 }
 

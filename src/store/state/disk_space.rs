@@ -17,7 +17,7 @@
 //!   locked during a query.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::limits;
@@ -262,7 +262,7 @@ impl Space {
     /// checkpoint has written the entries' changes. Returns false, and claims nothing, if they do not fit.
     pub fn take_entries(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
-        let mut state = watched.lock();
+        let mut state = lock(&watched.state);
         if watched.fits(&state, Growth::Frees, needed_bytes).is_err() {
             return false;
         }
@@ -274,7 +274,7 @@ impl Space {
     /// possible size until a checkpoint has written them, and at their real size afterwards.
     pub fn would_checkpoint_help(&self, growth: Growth) -> bool {
         self.0.as_ref().is_some_and(|watched| {
-            let state = watched.lock();
+            let state = lock(&watched.state);
             let is_final = growth == Growth::Adds && state.refusing;
             !is_final && state.unsaved != [0; 2]
         })
@@ -291,7 +291,7 @@ impl Space {
     /// The result of the last measurement.
     pub fn last_measurement(&self) -> Option<Measurement> {
         let watched = self.0.as_ref()?;
-        Some(watched.last_measurement(&watched.lock()))
+        Some(watched.last_measurement(&lock(&watched.state)))
     }
 
     /// The free space above the reserve, as of the last measurement. That is how much can be used before
@@ -302,7 +302,7 @@ impl Space {
 
     /// Whether there is enough disk space even for the request that would grow the files most.
     pub fn fits_any_request(&self) -> bool {
-        self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
+        self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&lock(&watched.state)))
     }
 
     /// Reserves `needed_bytes` of disk space for a change. The bytes count as used until the returned guard
@@ -313,7 +313,7 @@ impl Space {
     /// [`NoSpace`].
     pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoSpace> {
         if let Some(watched) = &self.0 {
-            let mut state = watched.lock();
+            let mut state = lock(&watched.state);
             watched.fits(&state, growth, needed_bytes)?;
             state.in_flight_bytes = state.in_flight_bytes.saturating_add(needed_bytes);
         }
@@ -324,7 +324,7 @@ impl Space {
     /// restart. It relies on the last measurement, and does not measure again.
     pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         let Some(watched) = &self.0 else { return Ok(()) };
-        watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
+        watched.fits(&lock(&watched.state), Growth::Frees, needed_bytes)
     }
 
     /// Measures the free space, and checks that `needed_bytes` fit without using the space that is reserved
@@ -344,7 +344,7 @@ impl Space {
     pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         watched.measure();
-        let state = watched.lock();
+        let state = lock(&watched.state);
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
 
@@ -360,21 +360,17 @@ impl Space {
     /// margin above the reserve is not required.
     pub(crate) fn note_temporary_use(&self) {
         let Some(watched) = &self.0 else { return };
-        let mut state = watched.lock();
+        let mut state = lock(&watched.state);
         state.is_use_temporary |=
             !state.refusing && state.capacity.free_bytes < watched.recovered_mark(&state);
     }
 }
 
 impl Watched {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     /// Adds `needed_bytes` to the space requested since the last measurement. Returns whether the free space
     /// must be measured again before this change is admitted or refused.
     fn needs_probe(&self, growth: Growth, needed_bytes: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.requested_since_probe = state.requested_since_probe.saturating_add(needed_bytes);
         if state.requested_since_probe >= DISK_PROBE_EVERY_BYTES && !self.fits_any_request(&state) {
             // The counter is reset before the measurement, so that the changes which follow do not wait for a
@@ -393,9 +389,9 @@ impl Watched {
         // the other order, a checkpoint could finish after the query. Its changes' estimate would then be
         // dropped, although the measured free space does not reflect them yet.
         let checkpoints = self.watermarks.checkpoints();
-        let before = self.lock().unsaved[0];
+        let before = lock(&self.state).unsaved[0];
         let asked = (self.probe)();
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let had_failed = std::mem::replace(&mut *probe_failed, asked.is_err());
         match asked {
             Ok(capacity) => {
@@ -496,7 +492,7 @@ pub struct ReservedSpace {
 impl Drop for ReservedSpace {
     fn drop(&mut self) {
         if let Some(watched) = &self.space.0 {
-            let mut state = watched.lock();
+            let mut state = lock(&watched.state);
             state.in_flight_bytes =
                 state.in_flight_bytes.checked_sub(self.bytes).expect("it was counted when it came in");
             state.unsaved[0] = state.unsaved[0].saturating_add(self.bytes);

@@ -21,7 +21,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use redb::{BackendError, StorageBackend};
 
@@ -304,7 +304,7 @@ impl Checked {
     }
 
     fn sync(&self) -> Result<(), BackendError> {
-        let unsynced = std::mem::take(&mut *self.unsynced());
+        let unsynced = std::mem::take(&mut *lock_anyway(&self.unsynced));
         // Write the unsynced data back to the disk in small steps before the sync, but only once the file is
         // in use, which is when `timed` is set. Write-back opens the file by `path`, and until then a new
         // file still has its temporary name.
@@ -317,10 +317,6 @@ impl Checked {
             Some((watermarks, file)) => watermarks.syncs().time(*file, || self.inner.sync_data()),
             None => self.inner.sync_data(),
         })
-    }
-
-    fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
-        lock_anyway(&self.unsynced)
     }
 
     fn reaches(&self, end: u64) -> bool {
@@ -381,7 +377,7 @@ impl StorageBackend for ChecksummedFile {
         if start == 0 {
             self.0.set(offset, data.chunks_exact(BLOCK_BYTES).map(sum));
         }
-        self.0.unsynced().note(offset, data.len() as u64);
+        lock_anyway(&self.0.unsynced).note(offset, data.len() as u64);
         Ok(())
     }
 

@@ -12,7 +12,7 @@
 //!   verified page.
 //! - The checksums take five bytes of memory for each block of the file.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use twox_hash::XxHash3_128;
 
@@ -131,13 +131,13 @@ impl PageChecksums {
 
     fn expected_at(&self, offset: u64) -> Option<(u32, Tree)> {
         let block = usize::try_from(offset / BLOCK_BYTES).ok()?;
-        let expected = self.lock();
+        let expected = lock_anyway(&self.expected);
         let number = expected.tree_numbers.get(block)?.checked_sub(1)?;
         Some((expected.checksums[block], expected.trees[usize::from(number)]))
     }
 
     fn expect(&self, pointers: impl IntoIterator<Item = Pointer>) {
-        let mut expected = self.lock();
+        let mut expected = lock_anyway(&self.expected);
         for Pointer { page, checksum, tree } in pointers {
             let Some((block, number)) = self.block_of(page).zip(expected.number_of(tree)) else { continue };
             if expected.checksums.len() <= block {
@@ -155,10 +155,6 @@ impl PageChecksums {
         let in_region = self.region_header_blocks + ((page & (MASK >> order)) << order);
         let block = 1 + region * self.region_blocks + in_region;
         usize::try_from(block).ok().filter(|_| block < self.file_blocks)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Expected> {
-        lock_anyway(&self.expected)
     }
 }
 

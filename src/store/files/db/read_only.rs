@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use redb::{BackendError, Builder, Database, StorageBackend};
 
@@ -80,10 +80,6 @@ pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Resul
 }
 
 impl Layers {
-    fn above(&self) -> MutexGuard<'_, Above> {
-        lock_anyway(&self.above)
-    }
-
     /// Reads from the underlying file, ignoring the writes in memory. Bytes from the offset `above.visible`
     /// on read as zeros.
     fn read_below(&self, above: &Above, offset: u64, out: &mut [u8]) -> io::Result<()> {
@@ -113,12 +109,12 @@ fn overlap(block: u64, offset: u64, length: usize) -> (std::ops::Range<usize>, s
 
 impl StorageBackend for Overlay {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.0.above().length)
+        Ok(lock_anyway(&self.0.above).length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.last_read.store(offset, Ordering::Relaxed);
-        let above = self.0.above();
+        let above = lock_anyway(&self.0.above);
         if offset + out.len() as u64 > above.length {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
@@ -140,7 +136,7 @@ impl StorageBackend for Overlay {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        let mut above = self.0.above();
+        let mut above = lock_anyway(&self.0.above);
         if len < above.length {
             let first_gone = len.div_ceil(BLOCK_BYTES);
             above.blocks.split_off(&first_gone);
@@ -158,7 +154,7 @@ impl StorageBackend for Overlay {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let mut above = self.0.above();
+        let mut above = lock_anyway(&self.0.above);
         for number in blocks(offset, data.len()) {
             let (to, from) = overlap(number, offset, data.len());
             let mut block = match above.blocks.remove(&number) {

@@ -42,5 +42,5 @@ async fn request_that_gives_up_before_or_after_its_grant_holds_nothing() {
     drop(held);
     drop(granted);
     assert!(queue.try_acquire(10).is_some());
-    assert!(queue.lock().backlogs.is_empty());
+    assert!(lock(&queue.0).backlogs.is_empty());
 }

@@ -174,5 +174,5 @@ async fn disk_that_hangs_holds_up_one_thread_and_what_is_written_meanwhile_stays
 
     answers.send(30 * MIB).unwrap();
     drop(watched.refreshing.lock().await);
-    assert_eq!(watched.lock().free(), 28 * MIB);
+    assert_eq!(lock(&watched.state).free(), 28 * MIB);
 }

@@ -11,7 +11,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
@@ -68,7 +68,7 @@ impl Preparation {
     pub async fn end(self) {
         let Self { store, bytes } = self;
         let remove = move || {
-            let mut installing = store.installing();
+            let mut installing = lock_anyway(&store.installing);
             if installing.take_if(|new| new.is_of(&bytes)).is_some() {
                 store.remove_new_database();
             }
@@ -81,14 +81,14 @@ impl Preparation {
         work: impl FnOnce(&mut NewDatabase) -> io::Result<()> + Send + 'static,
     ) -> BoxFuture<'static, io::Result<()>> {
         let Self { store, bytes } = self.clone();
-        let build = move || store.build_new(&mut store.installing(), &bytes, work);
+        let build = move || store.build_new(&mut lock_anyway(&store.installing), &bytes, work);
         Box::pin(async { runtime::blocking(build).await? })
     }
 }
 
 impl Store {
     pub(crate) fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
-        let mut installing = self.installing();
+        let mut installing = lock_anyway(&self.installing);
         let handle = self.build_new(&mut installing, &data.reader(), |new| new.finish(meta, data.len()))?;
         *installing = None;
         let new = TableWriter::on(handle.tables()?)
@@ -135,9 +135,5 @@ impl Store {
 
     fn new_path(&self) -> PathBuf {
         self.path.with_file_name(NEW_STATE_FILE)
-    }
-
-    fn installing(&self) -> MutexGuard<'_, Option<NewDatabase>> {
-        lock_anyway(&self.installing)
     }
 }

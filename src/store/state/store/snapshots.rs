@@ -1,7 +1,6 @@
 //! Writes the state into a snapshot.
 
 use std::io::{self, BufWriter, Write};
-use std::sync::MutexGuard;
 
 use super::within_space::snapshot_within;
 use super::{Store, catch_panic};
@@ -29,7 +28,7 @@ impl Store {
     pub(crate) fn checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         // Wait for any snapshot file that is being written. Otherwise that older snapshot could become
         // current after Raft has purged the log entries between it and this checkpoint.
-        let _one = self.snapshotting();
+        let _one = lock_anyway(&self.snapshotting);
         self.with_alarm_io(|| {
             let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
             // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to
@@ -41,7 +40,7 @@ impl Store {
 
     /// Like `checkpoint_as_snapshot`, but uses the checkpoint that is already on disk.
     pub(crate) fn last_checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        let _one = self.snapshotting();
+        let _one = lock_anyway(&self.snapshotting);
         self.with_alarm_io(|| {
             Ok(self.snapshots.keep_checkpoint(head::snapshot_meta(&Tables::on(self.handle().tables()?))?))
         })
@@ -50,7 +49,7 @@ impl Store {
     /// Writes a snapshot file, unless a current snapshot file exists. Before writing, it calls `has_room`,
     /// and returns that function's error if the disk lacks space.
     pub(crate) fn ensure_snapshot(&self, has_room: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let _one = self.snapshotting();
+        let _one = lock_anyway(&self.snapshotting);
         match self.snapshots.current() {
             Some(_) => Ok(()),
             None => has_room().and_then(|()| self.write_snapshot()).map(drop),
@@ -58,12 +57,8 @@ impl Store {
     }
 
     pub(crate) fn build_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        let _one = self.snapshotting();
+        let _one = lock_anyway(&self.snapshotting);
         self.write_snapshot()
-    }
-
-    fn snapshotting(&self) -> MutexGuard<'_, ()> {
-        lock_anyway(&self.snapshotting)
     }
 
     fn write_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
