@@ -1,7 +1,7 @@
 //! Determines how much memory the process may use. The functions here block briefly.
 
+use std::fs;
 use std::path::Path;
-use std::{fmt, fs};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -14,28 +14,21 @@ pub(crate) fn available_bytes() -> Option<u64> {
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// What sets a node's memory limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum LimitSource {
+    #[display("the setting memory_limit_bytes")]
     Setting,
+    #[display("the machine's memory")]
     Machine,
     /// The machine's memory, while no control group can limit the node. Raspberry Pi OS boots like this.
+    #[display(
+        "the machine's memory. The kernel's memory controller is off, so a limit such as MemoryMax= has no effect. Boot with cgroup_enable=memory, or set memory_limit_bytes"
+    )]
     MachineWithoutController,
+    #[display("a control group, such as the unit's MemoryMax= or a container's limit")]
     ControlGroup,
+    #[display("ulimit -d or -v")]
     Rlimit,
-}
-
-impl fmt::Display for LimitSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Setting => "the setting memory_limit_bytes",
-            Self::Machine => "the machine's memory",
-            Self::MachineWithoutController => {
-                "the machine's memory. The kernel's memory controller is off, so a limit such as MemoryMax= has no effect. Boot with cgroup_enable=memory, or set memory_limit_bytes"
-            }
-            Self::ControlGroup => "a control group, such as the unit's MemoryMax= or a container's limit",
-            Self::Rlimit => "ulimit -d or -v",
-        })
-    }
 }
 
 /// Returns the node's memory limit in bytes, and what sets it. The limit is the lowest of the setting

@@ -21,7 +21,6 @@ mod stream;
 mod task;
 
 use std::collections::HashMap;
-use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -95,7 +94,9 @@ pub enum Notification {
 }
 
 /// The open store, together with its watches.
+#[derive(derive_more::Deref)]
 pub(crate) struct WatchedState {
+    #[deref]
     state: Arc<OpenStore>,
     registry: Mutex<Registry>,
     /// Set while a thread delivers changes to the registered watches, so that `notify` starts no second
@@ -128,14 +129,6 @@ impl WatchedState {
             inboxes: Arc::new(Inboxes::new(events_max_bytes / 3)),
             reservations: Reservations::new(events_max_bytes / 3 * 2),
         }
-    }
-}
-
-impl Deref for WatchedState {
-    type Target = Arc<OpenStore>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.state
     }
 }
 

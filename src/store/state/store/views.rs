@@ -11,7 +11,6 @@
 //! that memory is short, the oldest views are closed, so applying an entry never waits for a reader.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -24,7 +23,8 @@ use crate::runtime;
 
 /// A reader's handle to the state's tables, which keeps a given revision and all later ones readable. Clones
 /// refer to the same view.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("a view from revision {}", _0.oldest)]
 pub struct View(Arc<Held>);
 
 struct Held {
@@ -62,12 +62,6 @@ impl View {
 impl PartialEq for View {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl fmt::Debug for View {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a view from revision {}", self.0.oldest)
     }
 }
 
