@@ -57,7 +57,7 @@ pub enum VerifyError {
 pub(crate) const SNAPSHOT: &str = "snapshot";
 
 /// The result of verifying a data directory.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// The directory.
     pub data_dir: PathBuf,
@@ -152,18 +152,7 @@ pub(crate) fn verify_files(dir: &Path) -> Result<Verification, VerifyError> {
 impl Report {
     /// Creates a report for `dir` with no checks or findings yet.
     pub(crate) fn empty(dir: &Path) -> Self {
-        Self {
-            data_dir: dir.to_owned(),
-            node_id: None,
-            cluster_id: None,
-            applied_index: None,
-            committed_index: None,
-            revision: None,
-            keys: None,
-            checks: Vec::new(),
-            damage: Vec::new(),
-            notes: Vec::new(),
-        }
+        Self { data_dir: dir.to_owned(), ..Self::default() }
     }
 
     pub(crate) fn add(&mut self, path: &Path, holds: &'static str, records: u64, outcome: Outcome) {

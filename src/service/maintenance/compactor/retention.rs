@@ -58,6 +58,7 @@ pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
 }
 
 /// What one node knows of the age and the size of the history.
+#[derive(Default)]
 pub(super) struct Retention {
     /// Age below which history is kept.
     min_age: Duration,
@@ -74,13 +75,7 @@ pub(super) struct Retention {
 
 impl Retention {
     pub(super) fn new(min_age: Duration) -> Self {
-        Self {
-            min_age,
-            recent: VecDeque::new(),
-            inherited: VecDeque::new(),
-            old: Revision::default(),
-            sizes: None,
-        }
+        Self { min_age, ..Self::default() }
     }
 
     /// Records when revisions from before this process started reach `min_age`. The oldest must come first.
