@@ -52,9 +52,7 @@ impl Reconfiguration {
     /// Writes the members' changed addresses to the Raft membership whenever this node leads. Runs until this
     /// future is dropped.
     pub fn record_addresses(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            addresses::keep_up_to_date(&self.changes).await;
-        })
+        Box::pin(addresses::keep_up_to_date(&self.changes))
     }
 
     /// Serves an administrative request, which changes the members, the join tickets, the cluster version or

@@ -326,9 +326,7 @@ impl NodeEndpoint {
 
     /// Closes the endpoint and notifies the connected peers. Waits at most one second for them.
     pub fn close(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            close_endpoint(&self.iroh).await;
-        })
+        Box::pin(close_endpoint(&self.iroh))
     }
 }
 

@@ -43,9 +43,7 @@ impl StaticBootstrap {
     /// # Errors
     /// Why there is no answer.
     pub fn ask_bootstrap(&self, node_id: NodeId) -> BoxFuture<'_, Result<BootstrapView, String>> {
-        Box::pin(async move {
-            self.to_founder(node_id, |client| async move { client.rpc(AskBootstrap).await }).await
-        })
+        Box::pin(self.to_founder(node_id, |client| async move { client.rpc(AskBootstrap).await }))
     }
 
     /// Asks another node to agree to a bootstrap.
