@@ -14,7 +14,7 @@
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 use tracing::warn;
@@ -26,7 +26,7 @@ use super::partial::{self, PARTIAL, Receiving, SnapshotId, Turn, Turns};
 use crate::StorageError;
 use crate::files::disk::{Appender, Disk, DiskFile};
 use crate::files::format::blocks::BlockError;
-use crate::mutex::lock;
+use crate::mutex::{lock, lock_anyway};
 use crate::mvcc::tables::SpillArea;
 use crate::types::SnapshotMeta;
 
@@ -138,7 +138,7 @@ impl SnapshotDir {
     /// Does nothing if that file is at least as new as the checkpoint. Returns Raft's snapshot after the
     /// call, which is either the checkpoint or the file.
     pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
-        let _keeping = lock(&self.keeping.current).unwrap_or_else(PoisonError::into_inner);
+        let _keeping = lock_anyway(&self.keeping);
         if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
             return kept;
         }
@@ -223,7 +223,7 @@ impl SnapshotDir {
         meta: SnapshotMeta,
         data: &SnapshotData,
     ) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        let _keeping = lock(&self.keeping.current).unwrap_or_else(PoisonError::into_inner);
+        let _keeping = lock_anyway(&self.keeping);
         if let Some(kept) = self.current()
             && (kept.0.last_log_id > meta.last_log_id || kept.1.is_same_as(data))
         {
