@@ -3,8 +3,6 @@
 //! These types travel between nodes: fields and variants are only added at the end, and their names must stay
 //! stable.
 
-use std::fmt;
-
 use aspen_model::{ClusterError, ClusterId, Joiner, NodeId, Peer, SecretHash};
 use aspen_store::integrity::log_lineage::Position;
 use aspen_store::mvcc::machine::Machine;
@@ -26,22 +24,28 @@ pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
 }
 
 /// Why a machine asks its cluster for a new node ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum Cause {
     /// The machine has no Raft log: it is new, or its data directory was wiped.
+    #[display("its data directory is empty")]
     Empty,
     /// The machine's data files are corrupt.
+    #[display("its data is corrupt")]
     Corrupt,
     /// The machine's data directory was rolled back to an older state. Other members have seen a process
     /// start, a vote or a committed entry from this machine that the directory does not record.
+    #[display("its data directory was rolled back")]
     RolledBack,
     /// The machine's data directory was written by a node with a different node key.
+    #[display("it has a new key")]
     NewKey,
     /// The machine receives no messages from a leader, so its node ID may have been removed from the cluster.
+    #[display("its data directory is that of an earlier member")]
     NoLeader,
     /// A member is still in contact with another process that uses this machine's node ID. The machine needs
     /// no new ID. It only asks whether its own data directory is a copy of that other process's. Releases
     /// before 0.1.5 cannot decode this variant, and do not answer.
+    #[display("another process may run under its ID")]
     Disputed,
 }
 
@@ -51,19 +55,6 @@ impl Cause {
     /// ever refused as a copy.
     pub(crate) fn may_be_copy(self) -> bool {
         matches!(self, Self::Corrupt | Self::RolledBack | Self::NoLeader | Self::Disputed)
-    }
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Empty => "its data directory is empty",
-            Self::Corrupt => "its data is corrupt",
-            Self::RolledBack => "its data directory was rolled back",
-            Self::NewKey => "it has a new key",
-            Self::NoLeader => "its data directory is that of an earlier member",
-            Self::Disputed => "another process may run under its ID",
-        })
     }
 }
 

@@ -1,8 +1,6 @@
 //! The membership changes (steps) that the leader's reconciler can make, and the machine records that it
 //! commits before each.
 
-use std::fmt;
-
 use aspen_model::{MembershipChange, NodeId, PublicKey};
 use aspen_store::mvcc::machine::Machine;
 
@@ -31,17 +29,22 @@ pub enum Step {
 }
 
 /// Why a member is removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Why {
     /// The replicated state records a request to remove or replace the member.
+    #[display("")]
     Requested,
     /// The member's machine has asked for a new node ID, and has the same key as before.
+    #[display(", because {_0}")]
     Applied(Cause),
     /// The member's machine has asked for a new node ID, and has a new key.
+    #[display(", because {}", Cause::NewKey)]
     NewKey,
     /// The member is unresponsive, and its machine has joined again with this node ID.
+    #[display(", because its machine has joined again as node {_0}")]
     Superseded(NodeId),
     /// The voters' configured member lists no longer name the member.
+    #[display(", as the lists declare")]
     Dropped,
 }
 
@@ -123,18 +126,6 @@ impl Step {
             Self::Remove { old, new: Some(new), why } => {
                 format!("replace {} with {}{why}", named(old), named(&[*new]))
             }
-        }
-    }
-}
-
-impl fmt::Display for Why {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Requested => Ok(()),
-            Self::Applied(cause) => write!(f, ", because {cause}"),
-            Self::NewKey => write!(f, ", because {}", Cause::NewKey),
-            Self::Superseded(new) => write!(f, ", because its machine has joined again as node {new}"),
-            Self::Dropped => f.write_str(", as the lists declare"),
         }
     }
 }
