@@ -93,11 +93,7 @@ async fn run(
         write_histograms(&outcome, &mut file)?;
         file.flush()?;
     }
-    if terminal.is_json() {
-        terminal.json(&report)?;
-    } else {
-        print(terminal, &report)?;
-    }
+    terminal.json_or(&report, |terminal| print(terminal, &report))?;
     Ok(if report.errors > 0 { Exit::Unavailable } else { Exit::Done })
 }
 

@@ -123,7 +123,7 @@ pub(super) async fn member(
             return transfer_leader(client, terminal, to).await;
         }
     };
-    print_membership(terminal, &changed)?;
+    terminal.json_or(&changed, |terminal| print_membership(terminal, &changed))?;
     Ok(Exit::Done)
 }
 
@@ -258,9 +258,6 @@ fn client_address(member: &Member) -> Option<String> {
 }
 
 fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) -> Result<(), CliError> {
-    if terminal.is_json() {
-        return terminal.json(changed);
-    }
     let ids = |ids: &BTreeSet<NodeId>| {
         let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
         if ids.is_empty() { "none".to_owned() } else { ids.join(", ") }

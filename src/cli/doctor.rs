@@ -18,11 +18,7 @@ pub(super) async fn run(
     reach: &Reach,
 ) -> Result<Exit, CliError> {
     let diagnosis = client.doctor().await?;
-    if terminal.is_json() {
-        terminal.json(&diagnosis)?;
-    } else {
-        print(terminal, &diagnosis, reach)?;
-    }
+    terminal.json_or(&diagnosis, |terminal| print(terminal, &diagnosis, reach))?;
     Ok(match diagnosis {
         Diagnosis { is_available: false, .. } => Exit::Unavailable,
         Diagnosis { is_fault_tolerant: false, .. } => Exit::NotFound,

@@ -19,11 +19,7 @@ pub(super) async fn run(
     let mut reply = client.du(&form).await.map_err(explain)?;
     reply.prefixes.truncate(args.limit);
     reply.largest_keys.truncate(args.limit);
-    if terminal.is_json() {
-        terminal.json(&reply)?;
-    } else {
-        print(terminal, &reply)?;
-    }
+    terminal.json_or(&reply, |terminal| print(terminal, &reply))?;
     Ok(Exit::Done)
 }
 

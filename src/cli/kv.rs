@@ -222,12 +222,9 @@ pub(super) async fn compact(
         }
         reply => reply?,
     };
-    if terminal.is_json() {
-        let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
-        terminal.json(&Compacted { reply, compacted_revision: revision })?;
-    } else {
-        terminal.line(&format!("compacted the history before revision {revision}"))?;
-    }
+    let form =
+        Compacted { reply: WriteReplyForm::new(&reply, Encoding::Utf8)?, compacted_revision: revision };
+    terminal.result(&form, &format!("compacted the history before revision {revision}"))?;
     Ok(Exit::Done)
 }
 

@@ -37,11 +37,9 @@ pub(super) async fn lease(
         }
         LeaseCommand::List => {
             let leases = client.leases().await?;
-            if terminal.is_json() {
-                terminal.json(&leases)?;
-            } else {
-                leases.iter().try_for_each(|id| terminal.line(&format!("{id:x}")))?;
-            }
+            terminal.json_or(&leases, |terminal| {
+                leases.iter().try_for_each(|id| terminal.line(&format!("{id:x}")))
+            })?;
         }
         LeaseCommand::Revoke { id } => {
             let revoked = client.revoke_lease(id).await.map_err(|error| explain_revocation(error, id))?;

@@ -46,7 +46,16 @@ impl Terminal<'_> {
 
     /// Prints a result as JSON or as one line of text.
     pub(super) fn result(&mut self, json: &impl Serialize, text: &str) -> Result<(), CliError> {
-        if self.is_json() { self.json(json) } else { self.line(text) }
+        self.json_or(json, |terminal| terminal.line(text))
+    }
+
+    /// Prints a result as JSON, or lets `print` show it as text.
+    pub(super) fn json_or(
+        &mut self,
+        json: &impl Serialize,
+        print: impl FnOnce(&mut Self) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        if self.is_json() { self.json(json) } else { print(self) }
     }
 
     pub(super) fn line(&mut self, text: &str) -> Result<(), CliError> {

@@ -20,12 +20,8 @@ pub(super) async fn peer(
         }
         PeerCommand::Remove { id } => client.remove_peer(id).await?,
     };
-    if terminal.is_json() {
-        terminal.json(&known)?;
-    } else {
-        terminal
-            .table(&["ID", "KEY", "CONNECTION", "ADDRESSES", "LAST ERROR"], known.peers.iter().map(row))?;
-    }
+    let header = ["ID", "KEY", "CONNECTION", "ADDRESSES", "LAST ERROR"];
+    terminal.json_or(&known, |terminal| terminal.table(&header, known.peers.iter().map(row)))?;
     Ok(Exit::Done)
 }
 

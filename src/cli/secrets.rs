@@ -19,11 +19,8 @@ pub(super) fn print_ca(terminal: &mut Terminal<'_>, args: &SecretArgs) -> Result
             secrets
         }
     };
-    if terminal.is_json() {
-        terminal.json(&json!({ "ca": secrets.ca_pem() }))?;
-    } else {
-        terminal.bare(secrets.ca_pem().as_bytes())?;
-    }
+    let ca = secrets.ca_pem();
+    terminal.json_or(&json!({ "ca": ca }), |terminal| terminal.bare(ca.as_bytes()))?;
     Ok(Exit::Done)
 }
 

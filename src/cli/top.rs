@@ -32,11 +32,7 @@ pub(super) async fn run(
     for rows in [&mut reply.clients, &mut reply.prefixes, &mut reply.connections] {
         rows.truncate(args.limit);
     }
-    if terminal.is_json() {
-        terminal.json(&reply)?;
-    } else {
-        print(terminal, &reply)?;
-    }
+    terminal.json_or(&reply, |terminal| print(terminal, &reply))?;
     Ok(Exit::Done)
 }
 
