@@ -30,6 +30,8 @@ const APPLIED_ACTION: &str = "read the current state instead of repeating the co
 impl CliError {
     /// Returns the error in the format of the HTTP API's errors.
     pub(crate) fn body(&self) -> ErrorBody {
+        let caused_by =
+            |source: &Self, action| ErrorBody { message: self.to_string(), action, ..source.body() };
         let (code, action) = match self {
             Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {
                 let mut body = ErrorBody::clone(error);
@@ -53,7 +55,7 @@ impl CliError {
             Self::NodeWaits { source, .. } => {
                 let action =
                     "follow the node with `journalctl -fu aspen`, or wait for it with `aspen wait-ready`";
-                return ErrorBody { message: self.to_string(), action: action.to_owned(), ..source.body() };
+                return caused_by(source, action.to_owned());
             }
             Self::ConsolePort(_) => ("bad_listen", "check that the loopback interface is up"),
             Self::NotReady { .. } => {
@@ -82,10 +84,7 @@ impl CliError {
             Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
             Self::LockHeld { action, .. } => ("lock_held", *action),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
-            Self::TicketAsToken { source, .. } => {
-                let action = TICKET_ACTION.to_owned();
-                return ErrorBody { message: self.to_string(), action, ..source.body() };
-            }
+            Self::TicketAsToken { source, .. } => return caused_by(source, TICKET_ACTION.to_owned()),
             Self::LocalNode(error) => {
                 return ErrorBody::new(
                     "bad_input",
@@ -95,7 +94,7 @@ impl CliError {
             }
             Self::WithoutLocalFile { problem, source } => {
                 let action = problem.action("what the node requires with --addr, --ca-cert and --token-file");
-                return ErrorBody { message: self.to_string(), action, ..source.body() };
+                return caused_by(source, action);
             }
             Self::TokenExists { .. } => {
                 ("file_exists", "delete that file, or pass another directory with --out")
@@ -172,7 +171,7 @@ impl CliError {
                 let action = format!(
                     "list the missing changes with `etcdctl --endpoints {url} watch --prefix '' --rev {from}`; ignore keys whose leases expired in the source"
                 );
-                return ErrorBody { message: self.to_string(), action, ..source.body() };
+                return caused_by(source, action);
             }
             Self::Behind { .. } => (
                 "behind",
@@ -198,10 +197,7 @@ impl CliError {
             }
             Self::UndoOfEmptyPrefix => ("empty_prefix", "name a prefix, or omit it to undo all keys"),
             Self::Undo(error) => return error.body(),
-            Self::CannotUndo { action, source, .. } => {
-                let action = (*action).to_owned();
-                return ErrorBody { message: self.to_string(), action, ..source.body() };
-            }
+            Self::CannotUndo { action, source, .. } => return caused_by(source, (*action).to_owned()),
             Self::ForeignChain { .. } => (
                 "bad_backup",
                 "pass a chain of this cluster, or copy keys from that one with `aspen restore DIRECTORY --prefix PREFIX --rev REVISION`",
@@ -234,7 +230,7 @@ impl CliError {
             }
             Self::LeaseGone { source, .. } => {
                 let action = "if the ID is correct, nothing is left to do: its keys are deleted".to_owned();
-                return ErrorBody { message: self.to_string(), action, ..source.body() };
+                return caused_by(source, action);
             }
             Self::ReversedWindow { .. } => {
                 ("bad_input", "pass the start with --at or --rev, and the end with --until or --until-rev")
