@@ -48,8 +48,7 @@ type Connection = Arc<Mutex<Option<SendRequest<Full<Bytes>>>>>;
 #[derive(Debug)]
 pub struct HttpSession {
     address: Address,
-    connector: Connector,
-    token: Option<HttpToken>,
+    nodes: HttpNodes,
     cluster: Option<ClusterHeader>,
     connection: Connection,
 }
@@ -75,13 +74,7 @@ impl Target for HttpTarget {
         }
         drop(sender);
         let cluster = self.nodes.cluster_id.map(ClusterHeader::new);
-        Ok(HttpSession {
-            address,
-            connector: self.nodes.connector.clone(),
-            token: self.nodes.token.clone(),
-            cluster,
-            connection,
-        })
+        Ok(HttpSession { address, nodes: self.nodes.clone(), cluster, connection })
     }
 }
 
@@ -103,7 +96,7 @@ impl Session for HttpSession {
         let mut connection = self.connection.lock().await;
         let mut sender = match connection.take() {
             Some(sender) if !sender.is_closed() => sender,
-            _ => open(&self.connector, &self.address).await?,
+            _ => open(&self.nodes.connector, &self.address).await?,
         };
         let (path, body) = request_of(operation);
         let mut request = Request::builder()
@@ -111,7 +104,7 @@ impl Session for HttpSession {
             .uri(path)
             .header(header::HOST, self.address.host_header())
             .header(header::CONTENT_TYPE, "application/json");
-        if let Some(token) = &self.token {
+        if let Some(token) = &self.nodes.token {
             request = request.header(header::AUTHORIZATION, token.header());
         }
         if let Some(cluster) = &self.cluster {
