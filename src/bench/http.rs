@@ -12,8 +12,7 @@ use aspen_model::ClusterId;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header;
-use hyper::{Method, Request};
+use hyper::{Request, header};
 use serde_json::json;
 use tokio::sync::Mutex;
 
@@ -99,9 +98,7 @@ impl Session for HttpSession {
             _ => open(&self.nodes.connector, &self.address).await?,
         };
         let (path, body) = request_of(operation);
-        let mut request = Request::builder()
-            .method(Method::POST)
-            .uri(path)
+        let mut request = Request::post(path)
             .header(header::HOST, self.address.host_header())
             .header(header::CONTENT_TYPE, "application/json");
         if let Some(token) = &self.nodes.token {

@@ -255,20 +255,15 @@ impl Client {
 
 async fn connect_bounded<T: Target>(target: &T, client: usize) -> Result<T::Session, OperationError> {
     let bound = Duration::from_millis(CONNECT_TIMEOUT_MS);
-    match tokio::time::timeout(bound, target.connect(client)).await {
-        Ok(connected) => connected,
-        Err(_) => {
-            Err(OperationError(format!("client {client} has no connection after {} ms", bound.as_millis())))
-        }
-    }
+    let late =
+        |_| OperationError(format!("client {client} has no connection after {} ms", bound.as_millis()));
+    tokio::time::timeout(bound, target.connect(client)).await.map_err(late)?
 }
 
 async fn run_bounded<S: Session>(session: &mut S, operation: &Operation) -> Result<(), OperationError> {
     let bound = Duration::from_millis(OPERATION_TIMEOUT_MS);
-    match tokio::time::timeout(bound, session.run(operation)).await {
-        Ok(result) => result,
-        Err(_) => Err(OperationError(format!("no answer within {} ms", bound.as_millis()))),
-    }
+    let late = |_| OperationError(format!("no answer within {} ms", bound.as_millis()));
+    tokio::time::timeout(bound, session.run(operation)).await.map_err(late)?
 }
 
 #[cfg(test)]

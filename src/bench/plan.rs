@@ -86,11 +86,8 @@ impl FromStr for Mix {
 
 impl fmt::Display for Mix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (kind, share)) in self.0.iter().enumerate() {
-            let comma = if index == 0 { "" } else { "," };
-            write!(f, "{comma}{}={share}", kind.name())?;
-        }
-        Ok(())
+        let shares: Vec<_> = self.0.iter().map(|(kind, share)| format!("{}={share}", kind.name())).collect();
+        f.write_str(&shares.join(","))
     }
 }
 
