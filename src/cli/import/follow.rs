@@ -126,7 +126,7 @@ impl<'c> Follower<'c> {
                 () = self.leases.some_lost() => self.recopy_lost_keys().await?,
                 _ = syncs.tick() => {
                     if self.revision() >= ended.by_revision {
-                        self.revoke(&ended).await?;
+                        self.leases.revoke_unused(self.client, &ended.leases).await?;
                         ended = self.compare_leases().await?;
                     }
                 }
@@ -155,7 +155,7 @@ impl<'c> Follower<'c> {
         };
         let late = || format!("the import did not catch up with revision {last} within {CATCH_UP_TIMEOUT:?}");
         tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| source.failed(late()))??;
-        self.revoke(&ended).await?;
+        self.leases.revoke_unused(self.client, &ended.leases).await?;
         self.leases.renew_all(self.client).await?;
         self.recopy_lost_keys().await
     }
@@ -177,10 +177,6 @@ impl<'c> Follower<'c> {
         }
         let leases = self.leases.ids().into_iter().filter(|lease| !listed.contains(lease)).collect();
         Ok(Ended { leases, by_revision })
-    }
-
-    async fn revoke(&self, ended: &Ended) -> Result<(), CliError> {
-        Ok(self.leases.revoke_unused(self.client, &ended.leases).await?)
     }
 
     async fn take(&mut self, Batch { events, revision, is_partial }: Batch) -> Result<(), CliError> {
