@@ -11,44 +11,46 @@ use aspen_bench::http::{HttpNodes, HttpTarget};
 use aspen_bench::load::{self, Done};
 use aspen_bench::report::{Report, write_histograms};
 use aspen_bench::{Kind, Plan, Target, cpu};
+use aspen_client::KvClient;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::iroh::IrohTarget;
-use super::args::BenchArgs;
+use super::args::{BenchArgs, Globals};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
 /// Time between two updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Puts nodes under load over their HTTP API.
-pub(super) async fn over_http(
-    nodes: HttpNodes,
+/// Puts nodes under load over their HTTP API, or over iroh if `--iroh` names them. Also reports the CPU time
+/// of the nodes, which it reads over HTTP.
+pub(super) async fn run(
+    client: &KvClient,
     terminal: &mut Terminal<'_>,
+    globals: &Globals,
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
-    let plan = plan(&args);
-    let target = HttpTarget::new(nodes.clone(), plan.connections);
-    run(target, plan, Some(&nodes), terminal, args).await
-}
-
-/// Runs the benchmark over iroh, against the nodes given in `--iroh`. Also reports the CPU time of the nodes
-/// in `measured`, if any, which it reads over HTTP.
-pub(super) async fn over_iroh(
-    measured: Option<HttpNodes>,
-    terminal: &mut Terminal<'_>,
-    args: BenchArgs,
-) -> Result<Exit, CliError> {
+    let token = client.log_in().await?;
+    let (connector, addresses) = (globals.connector()?, globals.addresses());
+    let nodes = HttpNodes { addresses, connector, token, cluster_id: client.cluster_id() };
+    if args.iroh.is_empty() {
+        let plan = plan(&args);
+        let target = HttpTarget::new(nodes.clone(), plan.connections);
+        return measure(target, plan, Some(&nodes), terminal, args).await;
+    }
+    // Report the nodes' CPU time only if the user named the nodes with `--addr`. The default address may
+    // belong to a node that this benchmark does not load.
+    let measured = (!globals.addr.is_empty()).then_some(&nodes);
     let key_file = args.key_file.as_deref().expect("clap requires --key-file with --iroh");
     let target = IrohTarget::open(key_file, &args.iroh).await?;
     let plan = Plan { connections: args.iroh.len().min(args.clients), ..plan(&args) };
-    let ended = run(target.clone(), plan, measured.as_ref(), terminal, args).await;
+    let ended = measure(target.clone(), plan, measured, terminal, args).await;
     target.close().await;
     ended
 }
 
-async fn run(
+async fn measure(
     target: impl Target,
     plan: Plan,
     measured: Option<&HttpNodes>,

@@ -74,7 +74,6 @@ use self::error::CliError;
 use self::hints::Reach;
 use self::outage::Outage;
 use self::outcome::{OnClosedPipe, Stdout, Writing};
-use aspen_bench::http::HttpNodes;
 use aspen_client::environment::DEFAULT_ADDR;
 use aspen_client::token::HttpToken;
 use aspen_client::{KnownClusters, KvClient, Login};
@@ -323,22 +322,7 @@ async fn dispatch(
             Some(path) => Box::pin(restore::import(client, terminal, &reach, path, &args)).await,
             None => Box::pin(import::import(client, &globals, terminal, args)).await,
         },
-        Command::Bench(args) => {
-            let token = client.log_in().await?;
-            let nodes = HttpNodes {
-                connector: globals.connector()?,
-                addresses,
-                token,
-                cluster_id: client.cluster_id(),
-            };
-            if args.iroh.is_empty() {
-                return bench::over_http(nodes, terminal, args).await;
-            }
-            // Report the nodes' CPU time only if the user named the nodes with `--addr`. The default address
-            // may belong to a node that this benchmark does not load.
-            let measured = (!globals.addr.is_empty()).then_some(nodes);
-            Box::pin(bench::over_iroh(measured, terminal, args)).await
-        }
+        Command::Bench(args) => Box::pin(bench::run(client, terminal, &globals, args)).await,
     }
 }
 
