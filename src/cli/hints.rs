@@ -3,9 +3,9 @@
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
+use std::iter;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::{fmt, iter};
 
 use aspen_client::printable::{may_be_secret, needs_escape};
 use aspen_store::suggest;
@@ -27,7 +27,8 @@ const UNCONNECTED: [&str; 3] = ["backup --check", "connect", "context"];
 const VIEWS: [&str; 3] = ["doctor", "member list", "status"];
 
 /// A command's argument list. `Display` prints it with shell quoting.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Display)]
+#[display("{}", self.0.iter().map(quoted).collect::<Vec<_>>().join(" "))]
 pub(super) struct Words(Vec<OsString>);
 
 impl Words {
@@ -66,12 +67,6 @@ impl Words {
     /// Parses the words as the arguments of `aspen`.
     pub(super) fn parse<P: Parser>(&self) -> Result<P, clap::Error> {
         P::try_parse_from(iter::once(OsString::from("aspen")).chain(self.0.iter().cloned()))
-    }
-}
-
-impl fmt::Display for Words {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(quoted).collect::<Vec<_>>().join(" "))
     }
 }
 
