@@ -47,13 +47,11 @@ pub(super) async fn run(
             return Err(CliError::Unsaved { path, source: error.into() });
         }
     };
-    match revision {
-        _ if terminal.is_json() => {
-            terminal.json(&serde_json::json!({ "changed": revision.is_some(), "revision": revision }))?;
-        }
-        Some(revision) => terminal.line(&format!("set at revision {revision}"))?,
-        None => terminal.line("the text is unchanged; nothing was written")?,
-    }
+    let text = match revision {
+        Some(revision) => format!("set at revision {revision}"),
+        None => "the text is unchanged; nothing was written".to_owned(),
+    };
+    terminal.result(&serde_json::json!({ "changed": revision.is_some(), "revision": revision }), &text)?;
     Ok(Exit::Done)
 }
 

@@ -53,13 +53,9 @@ pub(super) async fn put(
         return Err(CliError::KeyExists { key: readable(&key) });
     }
     let lease = granted.map_or(given, |granted| granted.lease);
-    if terminal.is_json() {
-        terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
-    } else {
-        let expiry =
-            granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
-        terminal.line(&format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
-    }
+    let form = Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease);
+    let expiry = granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
+    terminal.result(&form, &format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
     Ok(Exit::Done)
 }
 

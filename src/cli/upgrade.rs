@@ -15,13 +15,12 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let finalized = client.finalize_upgrade().await?;
     let version = finalized.cluster_version;
-    if terminal.is_json() {
-        terminal.json(&finalized)?;
-    } else if finalized.raised {
-        terminal.line(&format!("raised the cluster version to {version}"))?;
+    let text = if finalized.raised {
+        format!("raised the cluster version to {version}")
     } else {
-        terminal.line(&format!("the cluster is already at version {version}"))?;
-    }
+        format!("the cluster is already at version {version}")
+    };
+    terminal.result(&finalized, &text)?;
     Ok(Exit::Done)
 }
 
