@@ -28,10 +28,11 @@ use hiqlite::{Client, LogSync, Node, NodeConfig, RaftConfig};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
-use super::supervisor::{Supervision, Task, TaskResult};
+use super::supervisor::{Supervision, TaskResult};
 use super::{Banner, HostContext, stop_timeout};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
 use crate::metrics::Metrics;
@@ -125,9 +126,7 @@ pub(super) async fn run(
             let secret_raft = config.read_hiqlite_secret_raft()?.expose().to_owned();
             let raft = raft_config(config.network_profile);
             let settings = node_config(&ticket, &home, &membership, tls, raft, (secret_raft, secret_api));
-            let task =
-                embedded(settings, link.clone(), membership, ticket, may_bootstrap, tasks_stop.clone());
-            supervision.run(Task::vital("hiqlite", task));
+            tasks.vital("hiqlite", embedded(settings, link.clone(), membership, ticket, may_bootstrap));
             (link, policy, ticket.to_string())
         }
         HiqliteMode::Remote => {
@@ -135,7 +134,7 @@ pub(super) async fn run(
             let link = Arc::new(Link::new(node_id, false, Stage::Connecting { reason }));
             let nodes = config.hiqlite.nodes.clone();
             let client = RemoteClient { nodes, tls, secret_api, management: management.clone() };
-            supervision.run(Task::vital("hiqlite", client.follow(link.clone(), tasks_stop.clone())));
+            tasks.vital("hiqlite", client.follow(link.clone()));
             let waits_for =
                 "it is only a client of a Hiqlite cluster, which that cluster's own nodes bootstrap"
                     .to_owned();
@@ -357,41 +356,33 @@ fn listen_ip(ip: std::net::IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
 
-/// Starts a Hiqlite node in this process, and then refreshes the cluster status in `link` until `stop` is
-/// cancelled. If `may_bootstrap` is given, the start waits until it is notified.
+/// Starts a Hiqlite node in this process, and then refreshes the cluster status in `link`. If
+/// `may_bootstrap` is given, the start waits until it is notified.
 async fn embedded(
     settings: NodeConfig,
     link: Arc<Link>,
     membership: Membership,
     ticket: Ticket,
     may_bootstrap: Option<Arc<Notify>>,
-    stop: CancellationToken,
 ) -> TaskResult {
-    if let Some(may_bootstrap) = may_bootstrap
-        && stop.run_until_cancelled(may_bootstrap.notified()).await.is_none()
-    {
-        return Ok(());
+    if let Some(may_bootstrap) = may_bootstrap {
+        may_bootstrap.notified().await;
     }
     if !membership.is_known {
         membership.claim(ticket)?;
     }
     // Start Hiqlite in a task of its own. Hiqlite panics on unexpected conditions, and the task turns such a
     // panic into an error.
-    let starting = tokio::spawn(hiqlite::start_node(settings));
-    let abort = starting.abort_handle();
-    let Some(started) = stop.run_until_cancelled(starting).await else {
-        abort.abort();
-        return Ok(());
-    };
+    let started = AbortOnDropHandle::new(tokio::spawn(hiqlite::start_node(settings))).await;
     let client = started?.map_err(|error| anyhow::anyhow!("Hiqlite did not start: {error}"))?;
     membership.note_member()?;
     tracing::info!("the Hiqlite node has started");
     link.enter(Stage::Up(client));
     let mut ticks = ticks();
-    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        stop.run_until_cancelled(link.refresh()).await;
+    loop {
+        ticks.tick().await;
+        link.refresh().await;
     }
-    Ok(())
 }
 
 /// Returns a timer that ticks every `POLL_INTERVAL_MS`, for refreshing the cluster status.
@@ -421,20 +412,14 @@ struct RemoteClient {
 }
 
 impl RemoteClient {
-    /// Polls the remote cluster's status and stores it in `link`, until `stop` is cancelled. Once the cluster
-    /// has a leader, this also connects a Hiqlite client to it.
-    async fn follow(self, link: Arc<Link>, stop: CancellationToken) -> TaskResult {
+    /// Polls the remote cluster's status and stores it in `link`. Once the cluster has a leader, this also
+    /// connects a Hiqlite client to it.
+    async fn follow(self, link: Arc<Link>) -> TaskResult {
         let mut ticks = ticks();
         let mut connecting = None;
         loop {
-            if stop.run_until_cancelled(ticks.tick()).await.is_none() {
-                return Ok(());
-            }
-            let Some((view, ())) =
-                stop.run_until_cancelled(futures::future::join(self.newest_view(), link.refresh())).await
-            else {
-                return Ok(());
-            };
+            ticks.tick().await;
+            let (view, ()) = futures::future::join(self.newest_view(), link.refresh()).await;
             let is_there = view.as_ref().is_ok_and(|view| view.leader().is_some());
             if let Err(reason) = &view {
                 tracing::debug!("the Hiqlite cluster does not respond: {reason}");

@@ -24,7 +24,6 @@ use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::state::disk_space::Probe;
 use bytesize::ByteSize;
 use openraft::async_runtime::WatchReceiver;
-use tokio_util::sync::CancellationToken;
 
 use self::record::{RECORD_FILE, Record};
 use super::data_dir::DataDirError;
@@ -176,21 +175,17 @@ impl Medium {
     }
 }
 
-/// The background task of an in-memory node. Until `stop` is cancelled, it keeps adjusting the capacity of
-/// `disk` to the process's memory limit. Once the cluster has other members, it also records the node's ID in
-/// the data directory, and fails if it cannot.
+/// The background task of an in-memory node. It keeps adjusting the capacity of `disk` to the process's
+/// memory limit. Once the cluster has other members, it also records the node's ID in the data directory, and
+/// fails if it cannot.
 pub(super) async fn watch(
     disk: Arc<MemoryDisk>,
     raft: RaftHandle,
     node_id: NodeId,
     dir: PathBuf,
     memory_limit_bytes: Option<u64>,
-    stop: CancellationToken,
 ) -> Result<(), anyhow::Error> {
-    let both = async {
-        tokio::try_join!(follow_limit(disk, memory_limit_bytes), record_membership(raft, node_id, dir))
-    };
-    stop.run_until_cancelled(both).await.transpose().map(drop)
+    tokio::try_join!(follow_limit(disk, memory_limit_bytes), record_membership(raft, node_id, dir)).map(drop)
 }
 
 async fn follow_limit(disk: Arc<MemoryDisk>, memory_limit_bytes: Option<u64>) -> Result<(), anyhow::Error> {

@@ -125,10 +125,8 @@ fn storage(
     if let Medium::Memory(disk) = medium {
         let raft = started.raft.clone();
         let dir = data_dir.path().to_owned();
-        let stop = tasks.stop.clone();
-        let watch =
-            medium::watch(disk.clone(), raft, metadata.node_id(), dir, config.memory_limit_bytes, stop);
-        tasks.serve("in-memory storage", watch);
+        let watch = medium::watch(disk.clone(), raft, metadata.node_id(), dir, config.memory_limit_bytes);
+        tasks.vital("in-memory storage", watch);
     }
 }
 
