@@ -112,12 +112,7 @@ impl Tasks<'_> {
         self.supervision.run(Task::restarted(name, TASK_RESTARTS_MAX_COUNT, move || {
             let stop = stop.clone();
             let run = run.clone();
-            async move {
-                tokio::select! {
-                    () = stop.cancelled() => Ok(()),
-                    ended = run() => ended,
-                }
-            }
+            async move { stop.run_until_cancelled(run()).await.unwrap_or(Ok(())) }
         }));
     }
 }
