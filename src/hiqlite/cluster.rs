@@ -78,9 +78,22 @@ impl HiqliteCluster {
         Ok((addr.clone(), asked.map_err(|error| failed(leader, &error))?))
     }
 
-    /// Returns the membership as the leader reports it.
-    async fn membership(&self, deadline: Instant) -> Result<MembershipChanged, ClusterError> {
-        Ok(self.leader(deadline).await?.1.membership())
+    /// Runs a membership change, and returns the membership as the leader then reports it. Returns
+    /// `OutcomeUnknown` if that does not finish within its timeout.
+    async fn carry_out<F: Future<Output = Result<(), ClusterError>>>(
+        &self,
+        change: impl FnOnce(Instant) -> F,
+    ) -> Result<MembershipChanged, ClusterError> {
+        let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
+        // The deadline for a membership change is a little earlier than the timeout of the client's request.
+        // That leaves time to send the reply after the last call to Hiqlite.
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms - PING_TIMEOUT_MS);
+        let work = async move {
+            change(deadline).await?;
+            self.leader(deadline).await.map(|(_, view)| view.membership())
+        };
+        let done = tokio::time::timeout(Duration::from_millis(timeout_ms), work).await;
+        done.unwrap_or(Err(KvError::OutcomeUnknown { waited_ms: timeout_ms }.into()))
     }
 
     /// Waits until the Hiqlite node at `addr` answers and accepts the API secret. Stops retrying after
@@ -229,13 +242,6 @@ impl HiqliteCluster {
     }
 }
 
-fn deadline() -> Instant {
-    // The deadline for a membership change is a little earlier than the timeout of the client's request. That
-    // leaves time to send the reply after the last call to Hiqlite.
-    let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
-    Instant::now() + Duration::from_millis(timeout_ms)
-}
-
 fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
@@ -247,13 +253,6 @@ fn failed(node_id: NodeId, error: &CallError) -> ClusterError {
         }
         _ => ClusterError::Unreachable { node_id, reason: CallError::told(std::slice::from_ref(error)) },
     }
-}
-
-/// Runs a membership change, and returns `OutcomeUnknown` if it does not finish within its timeout.
-async fn within<T>(work: impl Future<Output = Result<T, ClusterError>>) -> Result<T, ClusterError> {
-    let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
-    let done = tokio::time::timeout(Duration::from_millis(timeout_ms), work).await;
-    done.unwrap_or(Err(KvError::OutcomeUnknown { waited_ms: timeout_ms }.into()))
 }
 
 impl ClusterController for HiqliteCluster {
@@ -279,14 +278,7 @@ impl ClusterController for HiqliteCluster {
     }
 
     fn add_learner(&self, peer: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
-        Box::pin(async move {
-            let deadline = deadline();
-            within(async {
-                self.add(&peer, deadline).await?;
-                self.membership(deadline).await
-            })
-            .await
-        })
+        Box::pin(self.carry_out(move |deadline| async move { self.add(&peer, deadline).await }))
     }
 
     fn issue_ticket(&self, _: SecretHash, _: u64, _: u32) -> BoxFuture<'_, Result<u64, ClusterError>> {
@@ -302,22 +294,17 @@ impl ClusterController for HiqliteCluster {
     }
 
     fn replace(&self, old: NodeId, new: Peer) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
-        Box::pin(async move {
-            let deadline = deadline();
-            within(async {
-                let (_, view) = self.leader(deadline).await?;
-                if !view.is_member(old) {
-                    return Err(ClusterError::UnknownNode { node_id: old });
-                }
-                self.add(&new, deadline).await?;
-                if view.voters().contains(&old) {
-                    self.promote(&[new.node_id].into(), deadline).await?;
-                }
-                self.demote(old, false, deadline).await?;
-                self.membership(deadline).await
-            })
-            .await
-        })
+        Box::pin(self.carry_out(move |deadline| async move {
+            let (_, view) = self.leader(deadline).await?;
+            if !view.is_member(old) {
+                return Err(ClusterError::UnknownNode { node_id: old });
+            }
+            self.add(&new, deadline).await?;
+            if view.voters().contains(&old) {
+                self.promote(&[new.node_id].into(), deadline).await?;
+            }
+            self.demote(old, false, deadline).await
+        }))
     }
 
     fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FinalizedForm, ClusterError>> {
@@ -332,14 +319,7 @@ impl ClusterController for HiqliteCluster {
         &self,
         change: MembershipChange,
     ) -> BoxFuture<'_, Result<MembershipChanged, ClusterError>> {
-        Box::pin(async move {
-            let deadline = deadline();
-            within(async {
-                self.change(&change, deadline).await?;
-                self.membership(deadline).await
-            })
-            .await
-        })
+        Box::pin(self.carry_out(move |deadline| async move { self.change(&change, deadline).await }))
     }
 
     fn status(&self) -> Status {
