@@ -166,15 +166,10 @@ impl Systemd {
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_sent = String::new();
-        let mut named = None;
         loop {
             ticks.tick().await;
             let status = self.cluster.status();
-            let name = (status.node_id.0, status.term);
-            if named != Some(name) {
-                self.logs.name_node(status.node_id.0, status.term);
-                named = Some(name);
-            }
+            self.logs.name_node(status.node_id.0, status.term);
             let now = status_line(&status);
             if now != last_sent {
                 notify(&[NotifyState::Status(&now)]);
