@@ -170,27 +170,24 @@ pub(super) fn settle(response: &mut TxnResponse, revision: Revision) {
 
 fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
     let number = |of: fn(&KeyValue) -> i64| row.map_or(0, of);
-    let ordering = match compare.target_union.as_ref() {
+    // If the comparison gives no operand, compare with 0 or with an empty value.
+    let default = match compare.target() {
+        CompareTarget::Value => TargetUnion::Value(Default::default()),
+        CompareTarget::Version => TargetUnion::Version(0),
+        CompareTarget::Create => TargetUnion::CreateRevision(0),
+        CompareTarget::Mod => TargetUnion::ModRevision(0),
+        CompareTarget::Lease => TargetUnion::Lease(0),
+    };
+    let ordering = match compare.target_union.as_ref().unwrap_or(&default) {
         // If the key does not exist, any comparison of its value is false.
-        Some(TargetUnion::Value(value)) => match row {
+        TargetUnion::Value(value) => match row {
             None => return false,
             Some(row) => row.value.cmp(value),
         },
-        Some(TargetUnion::Version(version)) => number(|row| row.version).cmp(version),
-        Some(TargetUnion::CreateRevision(revision)) => number(|row| row.create_revision).cmp(revision),
-        Some(TargetUnion::ModRevision(revision)) => number(|row| row.mod_revision).cmp(revision),
-        Some(TargetUnion::Lease(lease)) => number(|row| row.lease).cmp(lease),
-        // If the comparison gives no operand, compare with 0 or with an empty value.
-        None => match compare.target() {
-            CompareTarget::Value => match row {
-                None => return false,
-                Some(row) => row.value.len().cmp(&0),
-            },
-            CompareTarget::Version => number(|row| row.version).cmp(&0),
-            CompareTarget::Create => number(|row| row.create_revision).cmp(&0),
-            CompareTarget::Mod => number(|row| row.mod_revision).cmp(&0),
-            CompareTarget::Lease => number(|row| row.lease).cmp(&0),
-        },
+        TargetUnion::Version(version) => number(|row| row.version).cmp(version),
+        TargetUnion::CreateRevision(revision) => number(|row| row.create_revision).cmp(revision),
+        TargetUnion::ModRevision(revision) => number(|row| row.mod_revision).cmp(revision),
+        TargetUnion::Lease(lease) => number(|row| row.lease).cmp(lease),
     };
     match compare.result() {
         CompareResult::Equal => ordering.is_eq(),
