@@ -66,20 +66,12 @@ impl Membership {
     /// [`MemberError`].
     pub fn open(dir: &Path, ticket: Ticket) -> Result<Self, MemberError> {
         let path = dir.join(TICKET_FILE);
-        let failed = |source| MemberError::Io { path: path.clone(), source };
+        let dir = dir.to_owned();
         match fs::read_to_string(&path) {
-            Ok(found) if found.trim().parse() == Ok(ticket) => {
-                Ok(Self { dir: dir.to_owned(), is_known: true })
-            }
-            Ok(found) => Err(MemberError::Another {
-                dir: dir.to_owned(),
-                found: found.trim().to_owned(),
-                given: ticket,
-            }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(Self { dir: dir.to_owned(), is_known: false })
-            }
-            Err(source) => Err(failed(source)),
+            Ok(found) if found.trim().parse() == Ok(ticket) => Ok(Self { dir, is_known: true }),
+            Ok(found) => Err(MemberError::Another { dir, found: found.trim().to_owned(), given: ticket }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self { dir, is_known: false }),
+            Err(source) => Err(MemberError::Io { path, source }),
         }
     }
 
