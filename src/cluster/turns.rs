@@ -126,7 +126,7 @@ async fn poll(
             Decision::WaitFor(node_id, condition) => {
                 turn.send_replace(Some(RestartTurn::Waiting));
                 if logged.replace((node_id, condition)) != Some((node_id, condition)) {
-                    tracing::info!("the restart waits for node {node_id}, which {}", condition.describe());
+                    tracing::info!("the restart waits for node {node_id}, which {condition}");
                 }
                 sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
             }

@@ -16,14 +16,19 @@ const RETURN_TIMEOUT_MS: u64 = 20_000;
 const ELECTION_TIMEOUT_MS: u64 = 5_000;
 
 /// A voter's state, as the latest poll of its report shows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Condition {
+    #[display("is serving")]
     Serving,
     /// The voter is serving, and waits for its turn to restart.
+    #[display("restarts first")]
     Waiting,
+    #[display("is stopping")]
     Stopping,
+    #[display("does not answer")]
     Absent,
     /// The voter answers, but has no leader or lacks committed entries.
+    #[display("has not caught up with a leader")]
     Behind,
 }
 
@@ -40,16 +45,6 @@ impl Condition {
 
     pub fn is_fit(self) -> bool {
         matches!(self, Self::Serving | Self::Waiting)
-    }
-
-    pub fn describe(self) -> &'static str {
-        match self {
-            Self::Serving => "is serving",
-            Self::Waiting => "restarts first",
-            Self::Stopping => "is stopping",
-            Self::Absent => "does not answer",
-            Self::Behind => "has not caught up with a leader",
-        }
     }
 }
 
