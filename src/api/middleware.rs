@@ -167,8 +167,8 @@ fn note(
         elapsed_us = elapsed.as_micros(),
         "answered an HTTP request"
     );
-    if let Some(request_id) = request_id {
-        response.headers_mut().insert(request_id::HEADER, request_id.into());
+    if let Some(RequestId(value)) = request_id {
+        response.headers_mut().insert(request_id::HEADER, value);
     }
     shared.request_metrics.count(route, status, elapsed);
 }

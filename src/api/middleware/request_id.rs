@@ -16,7 +16,7 @@ pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The ID of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RequestId(HeaderValue);
+pub(crate) struct RequestId(pub(super) HeaderValue);
 
 impl RequestId {
     /// The ID that the client has sent, if it is short and printable enough to be logged.
@@ -37,12 +37,6 @@ impl RequestId {
 
     pub(crate) fn as_str(&self) -> &str {
         self.0.to_str().expect("a name is of visible ASCII")
-    }
-}
-
-impl From<RequestId> for HeaderValue {
-    fn from(RequestId(value): RequestId) -> Self {
-        value
     }
 }
 
