@@ -168,6 +168,7 @@ impl Encryption {
 }
 
 /// The age secret keys with which to try decrypting a backup.
+#[derive(Default)]
 pub struct Identities(Vec<Box<dyn Identity>>);
 
 impl Identities {

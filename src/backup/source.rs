@@ -37,6 +37,7 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// A backup in a file, a pipe or an S3 object. It can be opened for reading any number of times, unless
 /// `read_once` was called. Each `open` invalidates the readers that earlier calls returned.
+#[derive(Default)]
 pub struct Source {
     path: PathBuf,
     identities: Identities,
@@ -88,16 +89,7 @@ impl Source {
     }
 
     fn at(path: &Path) -> Self {
-        Self {
-            path: path.to_owned(),
-            identities: Identities::read(&[]).expect("no file is read"),
-            s3: S3Settings::default(),
-            is_read_once: false,
-            pipe: OnceCell::new(),
-            unzipped: OnceCell::new(),
-            converted: OnceCell::new(),
-            generator: None,
-        }
+        Self { path: path.to_owned(), ..Self::default() }
     }
 
     /// Declares that the source is opened only once, so that a pipe needs no copy.
