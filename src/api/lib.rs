@@ -392,9 +392,9 @@ fn probes() -> Router<Arc<Shared>> {
         .route("/health", on(methods, http::health::health))
         .route("/version", on(methods, http::health::version))
         .route("/livez", on(methods, http::health::livez))
-        .route("/livez/{check}", on(methods, http::health::live_check))
+        .route("/livez/{check}", on(methods, http::checks::one))
         .route("/readyz", on(methods, http::health::readyz))
-        .route("/readyz/{check}", on(methods, http::health::ready_check))
+        .route("/readyz/{check}", on(methods, http::checks::one))
 }
 
 /// Aspen's own routes. `openapi.json` describes each of them.

@@ -5,12 +5,15 @@
 //! [`READS_MAX_COUNT`] checks wait for a read at a time. All checks of one request use the same snapshot of
 //! the node's status, because its state could change between two checks.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aspen_model::{ClusterStatus, KvError, NodeState, RangeRequest, Role};
+use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 
+use super::extract::PathParam;
 use crate::Shared;
 use crate::error::ApiError;
 
@@ -98,11 +101,12 @@ pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -
     Some(answer(shared, &status, &wanted, uri).await)
 }
 
-/// Runs the check called `name` and returns its result. Responds with an "unknown path" error if `checks` has
-/// no such check.
-pub(crate) async fn one(shared: &Shared, checks: &[Check], name: &str, uri: &Uri) -> Response {
+/// Serves `/livez/{check}` and `/readyz/{check}`: runs the check called `name` and returns its result.
+/// Responds with an "unknown path" error if that probe has no such check.
+pub(crate) async fn one(State(shared): State<Arc<Shared>>, PathParam(name): PathParam, uri: Uri) -> Response {
+    let checks = if uri.path().starts_with("/livez/") { LIVE } else { READY };
     match checks.iter().find(|check| check.name() == name) {
-        Some(check) => answer(shared, &shared.api.cluster.status(), &[*check], uri).await,
+        Some(check) => answer(&shared, &shared.api.cluster.status(), &[*check], &uri).await,
         None => ApiError::UnknownPath { path: uri.path().to_owned() }.into_response(),
     }
 }

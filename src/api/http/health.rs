@@ -12,7 +12,6 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 use super::checks;
-use super::extract::PathParam;
 use crate::Shared;
 use crate::etcd::ETCD_VERSION;
 
@@ -39,22 +38,6 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl 
 pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     let checked = checks::all_if_asked(&shared, checks::LIVE, &uri).await;
     checked.unwrap_or_else(|| Json(json!({ "alive": true })).into_response())
-}
-
-pub(crate) async fn live_check(
-    State(shared): State<Arc<Shared>>,
-    PathParam(name): PathParam,
-    uri: Uri,
-) -> Response {
-    checks::one(&shared, checks::LIVE, &name, &uri).await
-}
-
-pub(crate) async fn ready_check(
-    State(shared): State<Arc<Shared>>,
-    PathParam(name): PathParam,
-    uri: Uri,
-) -> Response {
-    checks::one(&shared, checks::READY, &name, &uri).await
 }
 
 /// Reports whether the node is ready. With the query parameter `verbose` or `exclude`, it runs etcd's named
