@@ -42,7 +42,10 @@ use std::time::Duration;
 use aspen_model::messages::etcdserverpb::{
     LeaseTimeToLiveResponse, RangeStreamResponse, ResponseHeader, WatchResponse,
 };
-use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
+use aspen_model::{
+    DeleteRangeRequest, DeleteRangeResponse, KvError, PutRequest, PutResponse, RangeResponse, Revision,
+    TxnResponse,
+};
 use aspen_service::Services;
 use futures::TryFutureExt;
 use tokio::time::Instant;
@@ -139,11 +142,11 @@ pub(crate) fn methods() -> Methods {
             kv::range_stream(node, caller, request)
                 .map_ok(|answer| method::Answered::Chunked(Box::new(answer)))
         })
-        .keys::<_, PutResponse, _, _>("etcdserverpb.KV/Put", &["kv/put"], kv::put)
-        .keys::<_, DeleteRangeResponse, _, _>(
+        .keys::<PutRequest, PutResponse, _, _>("etcdserverpb.KV/Put", &["kv/put"], kv::change)
+        .keys::<DeleteRangeRequest, DeleteRangeResponse, _, _>(
             "etcdserverpb.KV/DeleteRange",
             &["kv/deleterange"],
-            kv::delete_range,
+            kv::change,
         )
         .keys::<_, TxnResponse, _, _>("etcdserverpb.KV/Txn", &["kv/txn"], kv::txn)
         .unary("etcdserverpb.KV/Compact", &["kv/compaction"], kv::compact)

@@ -2,8 +2,8 @@
 
 use aspen_model::response_op::Response;
 use aspen_model::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, Reply, Request, ResponseHeader, TxnRequest, TxnResponse, request,
+    CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, Reply,
+    Request, ResponseHeader, TxnRequest, TxnResponse, request,
 };
 use aspen_raft::backend::KeyValueStore;
 use aspen_service::read::answer::Answer;
@@ -115,16 +115,13 @@ pub(super) async fn range_stream(
     node.range(&caller, request).await
 }
 
-pub(super) async fn put(node: Node, caller: Caller, request: PutRequest) -> Result<Answer, Refusal> {
-    node.change_keys(&caller, request).await
-}
-
-pub(super) async fn delete_range(
+/// Serves `Put` and `DeleteRange`.
+pub(super) async fn change<Q: Into<request::Op>>(
     node: Node,
     caller: Caller,
-    request: DeleteRangeRequest,
+    op: Q,
 ) -> Result<Answer, Refusal> {
-    node.change_keys(&caller, request).await
+    node.change_keys(&caller, op).await
 }
 
 pub(super) async fn txn(
