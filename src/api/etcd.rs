@@ -153,7 +153,7 @@ pub(crate) fn methods() -> Methods {
         .encoded_stream::<_, WatchResponse, _>(
             Kind::Watches,
             "etcdserverpb.Watch/Watch",
-            "watch",
+            &["watch"],
             watch::watch,
         )
         .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)

@@ -168,15 +168,10 @@ impl Methods {
     where
         R: Future<Output = Result<Messages<A>, Refusal>> + Send + 'static,
     {
-        let call = move |node, caller, requests: Messages<Bytes>| {
-            let begun = call(node, caller, requests.map(|message| decode(message?)).boxed());
-            begun
-                .map_ok(|answers| {
-                    answers.map_ok(|answer| Outgoing::Whole(answer.encode_to_vec().into())).boxed()
-                })
-                .boxed()
-        };
-        self.add(name, paths, method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
+        self.encoded_stream::<Q, A, _>(kind, name, paths, move |node, caller, requests| {
+            let encode = |answer: A| Outgoing::Whole(answer.encode_to_vec().into());
+            call(node, caller, requests).map_ok(move |answers| answers.map_ok(encode).boxed())
+        })
     }
 
     /// Like `stream`, but the handler encodes its responses itself. `A` only names their protobuf type.
@@ -184,8 +179,8 @@ impl Methods {
         self,
         kind: Kind,
         name: &str,
-        path: &str,
-        call: fn(Node, Caller, Messages<Q>) -> R,
+        paths: &[&str],
+        call: impl Fn(Node, Caller, Messages<Q>) -> R + Send + Sync + 'static,
     ) -> Self
     where
         R: Future<Output = Result<Messages<Outgoing>, Refusal>> + Send + 'static,
@@ -193,7 +188,7 @@ impl Methods {
         let call = move |node, caller, requests: Messages<Bytes>| {
             call(node, caller, requests.map(|message| decode(message?)).boxed()).boxed()
         };
-        self.add(name, &[path], method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
+        self.add(name, paths, method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
     }
 
     fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
