@@ -8,7 +8,7 @@ use aspen_model::messages::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use aspen_model::reply::Outcome;
-use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare};
+use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare, signed};
 use aspen_store::mvcc::auth::Access;
 use aspen_store::mvcc::lease_keys::keys_in;
 use bytes::Bytes;
@@ -128,7 +128,7 @@ pub(super) async fn keep_alive(
             let renewal = caller.trace().begin_renewal(id);
             let renewed = renew(&node, &caller, id).await;
             renewal.end(&renewed);
-            let ttl = i64::try_from(renewed?).unwrap_or(i64::MAX);
+            let ttl = signed(renewed?);
             Ok(LeaseKeepAliveResponse { header: node.header_now()?, id, ttl })
         }
     });
@@ -155,8 +155,7 @@ pub(super) async fn time_to_live(
         node.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
     }
     node.ensure_current(&caller)?;
-    let seconds = |time: std::time::Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    let (ttl, granted_ttl) = (seconds(lease.time.left), seconds(lease.time.ttl));
+    let (ttl, granted_ttl) = (signed(lease.time.left.as_secs()), signed(lease.time.ttl.as_secs()));
     let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: Vec::new() };
     Ok(Answered::Whole(Framed::with_tail(&response, lease.encoded_keys), lease.share))
 }

@@ -5,7 +5,7 @@
 //! its descriptor.
 
 use aspen_model::messages::etcdserverpb::StatusRequest;
-use aspen_model::{NodeState, ResponseHeader, Role};
+use aspen_model::{NodeState, ResponseHeader, Role, signed};
 use aspen_service::maintenance::disk::monitor::quota_bytes;
 use prost::{Message, Name};
 
@@ -51,7 +51,6 @@ impl Name for StatusResponse {
 pub(super) async fn status(node: Node, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
     let status = node.api.cluster.status();
     let replica = &node.service()?.replica;
-    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let bytes = replica.reader().last_file_bytes();
     let quota = quota_bytes(&replica.disk().status(std::time::Instant::now()), bytes);
     // Raft remembers its last leader, which may be this node, long after it has lost contact.
