@@ -472,6 +472,11 @@ impl From<Refusal> for ApiError {
 }
 
 impl ApiError {
+    /// Fails with `OutOfBounds` unless the parameter `name` is from 1 to `max`.
+    pub(crate) fn ensure_within(name: &'static str, given: u64, max: u64) -> Result<(), Self> {
+        if (1..=max).contains(&given) { Ok(()) } else { Err(Self::OutOfBounds { name, given, max }) }
+    }
+
     /// The error as JSON.
     pub(crate) fn form(&self) -> ErrorForm {
         ErrorForm { error: self.body() }

@@ -57,9 +57,7 @@ pub(crate) struct Query {
 /// Before cluster version 5, `max_format` cannot raise the result above `PLAIN_VERSION`, because a member
 /// could still be downgraded to a release that cannot read newer formats.
 fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
-    if !(1..=VERSION).contains(&format) {
-        return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
-    }
+    ApiError::ensure_within("format", format.into(), VERSION.into())?;
     let is_upgraded = shared.api.cluster.status().cluster_version >= Some(ClusterVersion::FIFTH);
     let newest = if is_upgraded { VERSION } else { PLAIN_VERSION };
     Ok(max_format.map_or(format, |max_format| max_format.min(newest).max(format)))

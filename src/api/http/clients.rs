@@ -42,10 +42,8 @@ pub(crate) async fn add(
     let bad = |reason: &str| Err(KvError::BadRequest { reason: reason.to_owned() }.into());
     let answer = match (public_key, token, ttl_s) {
         (None, false, _) => {
-            let (given, max) = (ttl_s.unwrap_or(TICKET_TTL_DEFAULT_S), limits::JOIN_TICKET_TTL_MAX_S);
-            if !(1..=max).contains(&given) {
-                return Err(ApiError::OutOfBounds { name: "ttl_s", given, max });
-            }
+            let given = ttl_s.unwrap_or(TICKET_TTL_DEFAULT_S);
+            ApiError::ensure_within("ttl_s", given, limits::JOIN_TICKET_TTL_MAX_S)?;
             let (ticket, hash) = shared.api.peers.draw_client_ticket().ok_or(KvError::NotInitialized)?;
             (client.ticket_hash, client.ticket_expires_at_ms) =
                 (hash.0.to_vec().into(), shared.api.access.now_ms() + given * 1_000);

@@ -51,11 +51,8 @@ pub(crate) async fn new_ticket(
     body: JsonBody<NewTicketForm>,
 ) -> Result<Json<NewTicket>, ApiError> {
     let NewTicketForm { ttl_s, uses } = body.value;
-    let within = |name, given: u64, max: u64| {
-        if (1..=max).contains(&given) { Ok(()) } else { Err(ApiError::OutOfBounds { name, given, max }) }
-    };
-    within("ttl_s", ttl_s, limits::JOIN_TICKET_TTL_MAX_S)?;
-    within("uses", uses.into(), limits::JOIN_TICKET_USES_MAX_COUNT.into())?;
+    ApiError::ensure_within("ttl_s", ttl_s, limits::JOIN_TICKET_TTL_MAX_S)?;
+    ApiError::ensure_within("uses", uses.into(), limits::JOIN_TICKET_USES_MAX_COUNT.into())?;
     let (ticket, hash) = shared.api.peers.draw_join_ticket().ok_or(KvError::NotInitialized)?;
     let detail = format!("{} for {ttl_s} s, uses: {uses}", TicketId::of(&hash));
     let expires_at_ms =
