@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use aspen_client::printable;
-use aspen_model::KvError;
 use aspen_model::auth_change::Change;
 use aspen_model::json::ClientForm;
 use aspen_service::Services;
@@ -19,7 +18,8 @@ use crate::error::ApiError;
 pub(crate) struct Audit {
     /// The services that write the audit log. `None` with the hiqlite backend, which has no audit log.
     service: Option<Services>,
-    user: String,
+    /// The sender's name in the audit log.
+    pub(crate) user: String,
 }
 
 impl Shared {
@@ -49,17 +49,6 @@ impl FromRequestParts<Arc<Shared>> for Audit {
 }
 
 impl Audit {
-    /// Records in the audit log that a backup was stored at `location`.
-    pub(crate) async fn note_backup(self, service: &Services, location: &str) -> Result<(), KvError> {
-        service.audit.note_backup(&self.user, location).await
-    }
-
-    /// Records in the audit log that the sender has read the backup catalog: the leases, users, roles and
-    /// clients.
-    pub(crate) fn note_catalog(self, service: &Services) {
-        service.audit.note_catalog(&self.user);
-    }
-
     /// Runs `operation`, and records it in the audit log as `action` with `detail`. With the hiqlite backend,
     /// nothing is recorded.
     pub(crate) async fn run<T, E: Display>(

@@ -140,7 +140,7 @@ pub(crate) async fn stored(
     audit: Audit,
     body: JsonBody<StoredBackupForm>,
 ) -> Result<Json<StoredBackupForm>, ApiError> {
-    audit.note_backup(shared.service_for("backups")?, &body.value.location).await?;
+    shared.service_for("backups")?.audit.note_backup(&audit.user, &body.value.location).await?;
     Ok(Json(body.value))
 }
 
@@ -161,7 +161,7 @@ pub(crate) async fn catalog(
     let service = shared.service_for("backups")?;
     let form = service.kv.catalog(known).await?;
     if form.catalog.is_some() {
-        audit.note_catalog(service);
+        service.audit.note_catalog(&audit.user);
     }
     Ok(Json(form))
 }
