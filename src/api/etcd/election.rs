@@ -6,7 +6,9 @@ use aspen_model::messages::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use aspen_model::{Event, KeyRange, KeyValue, PutRequest, Revision, TxnRequest};
+use aspen_model::{
+    Event, KeyRange, KeyValue, PutRequest, RangeRequest, Revision, SortOrder, SortTarget, TxnRequest,
+};
 use aspen_store::state::watch::{ChunkError, Notification, WatchStream, Watched, is_put};
 use futures::{StreamExt, stream};
 use tonic::Status;
@@ -73,8 +75,16 @@ pub(super) async fn leader(
     caller: Caller,
     LeaderRequest { name }: LeaderRequest,
 ) -> Result<LeaderResponse, Refusal> {
-    let (leader, revision) = node.first(&caller, &name).await?;
-    let kv = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
+    // The oldest key in the queue belongs to the leader.
+    let oldest = RangeRequest {
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..keys_of(&name).into()
+    };
+    let found = node.read(&caller, oldest).await?;
+    let revision = found.header.map_or(0, |header| header.revision);
+    let kv = found.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
     Ok(LeaderResponse { header: node.header(revision)?, kv: Some(kv) })
 }
 

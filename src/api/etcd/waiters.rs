@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::{
-    Compare, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, Request, Revision, SortOrder,
+    Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, Request, Revision, SortOrder,
     SortTarget, TxnRequest,
 };
 use aspen_raft::backend::KeyValueStore;
@@ -187,23 +187,5 @@ impl Node {
     pub(super) async fn leave(&self, caller: &Caller, entry: &QueueEntry) -> Result<i64, Refusal> {
         let leave = delete_if(is_created_at(&entry.key, entry.created));
         Ok(self.write(caller, leave).await?.revision)
-    }
-
-    /// Reads the oldest key in the queue of the lock or election `name`. That key belongs to the lock's
-    /// holder or the election's leader. Returns the key, if there is one, and the revision of the read.
-    pub(super) async fn first(
-        &self,
-        caller: &Caller,
-        name: &[u8],
-    ) -> Result<(Option<KeyValue>, Revision), Refusal> {
-        let first = RangeRequest {
-            limit: 1,
-            sort_order: SortOrder::Ascend.into(),
-            sort_target: SortTarget::Create.into(),
-            ..keys_of(name).into()
-        };
-        let found = self.read(caller, first).await?;
-        let revision = found.header.map_or(0, |header| header.revision).into();
-        Ok((found.kvs.into_iter().next(), revision))
     }
 }
