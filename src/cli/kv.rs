@@ -53,9 +53,13 @@ pub(super) async fn put(
         return Err(CliError::KeyExists { key: readable(&key) });
     }
     let lease = granted.map_or(given, |granted| granted.lease);
-    let form = Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease);
-    let expiry = granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
-    terminal.result(&form, &format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
+    if terminal.is_json() {
+        terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
+    } else {
+        let expiry =
+            granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
+        terminal.line(&format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
+    }
     Ok(Exit::Done)
 }
 
@@ -218,9 +222,12 @@ pub(super) async fn compact(
         }
         reply => reply?,
     };
-    let form =
-        Compacted { reply: WriteReplyForm::new(&reply, Encoding::Utf8)?, compacted_revision: revision };
-    terminal.result(&form, &format!("compacted the history before revision {revision}"))?;
+    if terminal.is_json() {
+        let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
+        terminal.json(&Compacted { reply, compacted_revision: revision })?;
+    } else {
+        terminal.line(&format!("compacted the history before revision {revision}"))?;
+    }
     Ok(Exit::Done)
 }
 
