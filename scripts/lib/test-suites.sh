@@ -9,6 +9,8 @@ SUITES_THAT_RUN_ALONE='memory dependency'
 # These measure their nodes, or put them under heavy load.
 SUITES_ON_RELEASE_BUILD='across-sites fleet healing import kubernetes-at-size migration sizes upgrade'
 SUITES_WITH_OWN_BUILD='newest-http packages'
+# The last release, and the last one with an older cluster version. Only an upgrade from that raises the version.
+UPGRADED_RELEASES=(e13a636f 6f9cbf0)
 
 # The arguments of each suite whose full form takes too much time or memory.
 declare -A SHORT_FORM=(
@@ -25,7 +27,7 @@ declare -A ABOUT_SUITE=(
   [across-sites]='a new member that catches up over a slow link, which is cut once'
   [arm]='a cluster of x86 and emulated ARM64 members'
   [console]='every page of the web console in Chromium'
-  [dependency]='a crate that embeds nodes, with aspen from a git URL, and twenty of its tests at once'
+  [dependency]='a crate that embeds nodes, with aspen-embedded from a git URL, and twenty of its tests at once'
   [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
   [documents]='commands of the guides'
   [etcd-clients]='test suites of four etcd clients'
@@ -64,6 +66,10 @@ test_packages() (
 
 run_hosts_scenario() { step "hosts-$1" "${ABOUT_SUITE[hosts]}" tests/e2e/hosts/run.sh "$1"; }
 
+run_upgrade_from() {
+  step "upgrade-$1" "${ABOUT_SUITE[upgrade]}" env "ASPEN_BINARIES=$CARGO_TARGET_DIR/release" tests/e2e/upgrade/run.sh "$1"
+}
+
 # The scenarios run one after the other, because hosts may share their control groups on a machine without systemd.
 run_hosts() {
   local scenarios
@@ -91,6 +97,8 @@ run_suite() {
     skip "$1" "${reason##*$'\n'}"
   elif [[ $1 == hosts ]]; then
     run_hosts
+  elif [[ $1 == upgrade ]]; then
+    run_parts upgrade run_upgrade_from "${UPGRADED_RELEASES[@]}"
   elif [[ $1 == packages ]]; then
     step "$1" "${ABOUT_SUITE[$1]}" test_packages
   else
