@@ -113,7 +113,8 @@ def document_embedded(directory: Path) -> list[str]:
     """Documents the library EMBEDDED, and returns the flags with which another crate can use it."""
     source, file = directory / "aspen_embedded.rs", directory / "libaspen_embedded.rmeta"
     source.write_text(EMBEDDED)
-    subprocess.run(["rustc", str(source), "--crate-type=lib", "--emit=metadata", "-Awarnings", "-o", str(file)], check=True)
+    command = ["rustc", str(source), "--crate-type=lib", "--emit=metadata", "-Awarnings", "-o", str(file)]
+    subprocess.run(command, check=True)
     command = ["rustdoc", str(source), "-Zunstable-options", "--output-format=json", f"--out-dir={directory}/default"]
     subprocess.run(command, env=os.environ | {"RUSTC_BOOTSTRAP": "1"}, check=True)
     return [f"--extern=aspen_embedded={file}"]

@@ -18,7 +18,7 @@ SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
     for scenario in (years, moved, temporary_ipv6, two_of_five, connect, returns, cannot_dial, long_dead, clock_jump)
 }
-# `years` includes a member that moves, dies and returns. The workflow runs the costly rest each night.
+# `years` includes a member that moves, dies and returns. The costly rest runs only by name.
 DEFAULT_SCENARIOS = ["years", "temporary-ipv6", "connect", "cannot-dial"]
 
 
