@@ -12,5 +12,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # Each crate that may be published has a version among the dependencies of the workspace.
 mapfile -t packages < <(sed -n 's/^\(aspen-[a-z]*\) = .*version = .*/--package=\1/p' Cargo.toml)
 
-CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}/packaged" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-  cargo package --locked --allow-dirty "${packages[@]}"
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}/packaged" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
+
+# Cargo serves the archives to each other from a temporary registry, whose name begins with a dash. It takes a version
+# from a registry to be immutable, so it would reuse what an earlier run has unpacked and built.
+forget_archives() {
+  rm -rf "${CARGO_HOME:-$HOME/.cargo}"/registry/{cache,src}/-*/aspen-* "$CARGO_TARGET_DIR"/debug/.fingerprint/aspen-*
+}
+forget_archives
+trap forget_archives EXIT
+
+cargo package --locked --allow-dirty "${packages[@]}"
