@@ -29,7 +29,7 @@ check +NAMES:
 test:
     @scripts/test.sh
 
-# Run the first tier: the checks of CI, and the other cheap ones.
+# Run the first tier: the steps of .ci/run, and the other cheap ones.
 first-tier *NAMES:
     @scripts/test.sh --first-tier "$@"
 

@@ -3,7 +3,7 @@
 #
 #   scripts/test.sh                 the group `short`: unit tests, the releases' data, and a cluster for each capability
 #   scripts/test.sh NAME...         these groups or steps
-#   scripts/test.sh --first-tier    what .ci/run checks, and the other cheap steps
+#   scripts/test.sh --first-tier    the steps of .ci/run, and the other cheap ones
 #   scripts/test.sh --second-tier   for a release: all other steps, except those that have passed on this tree
 #   scripts/test.sh --left          the steps of each tier that have not passed on this tree
 #   scripts/test.sh --all           all groups except `long-suites`, one after the other

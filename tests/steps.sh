@@ -30,6 +30,11 @@ expect 1 '^FAIL .*exit code 3$' 1000 'in_background exit 3'
 expect 1 '^FAIL .*: a$' 1000 'fail_step a why'
 expect 0 '^PASS' 1000 'step a about true; step a about false'
 
+# A run keeps other runs out of its directory, but what a step leaves running does not.
+expect 0 '^PASS' 1000 "step a about true; step b about flock --nonblock --conflict-exit-code 0 '$scratch/test.lock' false"
+expect 0 '^PASS' 1000 'step a about setsid --fork sleep 5'
+flock --nonblock "$scratch/test.lock" true
+
 skips='step a about echo "    skipped: test: why"; step b about echo "skip  part: why"; in_background skip c why'
 expect 0 '^PASS .* 3 skipped$' 1000 "$skips"
 expect 1 '^FAIL .* 3 skipped: a run as root' 0 "$skips"

@@ -10,6 +10,9 @@
 begin_run() {
   LOGS="$1/test-logs" TIMES="$1/test-times.tsv" RUN="$(date --utc +%FT%TZ)"
   mkdir -p "$LOGS"
+  # Steps read each other's logs, so a second run in this directory could make a failed step pass.
+  exec {run_lock}>"$1/test.lock"
+  flock --nonblock "$run_lock" || { echo "wait          for another run in $1" && flock "$run_lock"; }
   open_record "$1"
   [[ -s $TIMES ]] || printf 'run\tstep\ttest\tresult\tseconds\tcpu_seconds\n' >"$TIMES"
   # Outcomes are kept in files, because some steps run in other processes.
@@ -86,7 +89,7 @@ step() {
   forget_pass "$name"
   printf 'run           %s: %s\n' "$name" "$2"
   running=("$name" "$began")
-  { time "${@:3}" >"$log" 2>&1 </dev/null; } 2>"$STATE/$name.cpu" || code=$?
+  { time "${@:3}" >"$log" 2>&1 </dev/null {run_lock}>&-; } 2>"$STATE/$name.cpu" || code=$?
   exit_if_interrupted
   running=()
   # The CPU time of a step in the foreground includes that of background steps which ended during it.

@@ -10,7 +10,7 @@ NEXTEST_VERSION=0.9.132
 # nextest runs two tests for each core, up to this many. More would queue for the disk.
 TEST_THREADS_MAX_COUNT=16
 STRESS_ROUNDS_COUNT=20
-# The first tier includes all that .ci/run checks, so this is at least the number there.
+# The first tier includes all steps of .ci/run, so this is at least the number there.
 SEEDS_COUNT=300
 # The slowest random tests of nextest's profile `short`. The group `random` runs them, and the group `short` does not.
 RANDOM_TESTS='package(aspen-store) & test(/::(damage_of_a_store|flips_of_an_unchecked_state)_that_/)
