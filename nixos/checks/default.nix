@@ -99,7 +99,8 @@ let
       }
       scenarios;
 
-  # All Rust tests, in one build. Tests that need root, etcd or libfaketime skip themselves.
+  # All Rust tests. Those of the fuzz corpus need a feature, and so a build of their own.
+  # Tests that need root, etcd or libfaketime skip themselves.
   # With a progress bar, Nix's log would show nothing of nextest's output.
   tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
     source scripts/lib/tested-build.sh
@@ -107,6 +108,7 @@ let
     build_next_version cargo --workspace --example handshake-flood
     ${withRoot} cargo nextest run --offline ${features} --show-progress=counter
     cargo test --offline ${features} --doc
+    cargo test --offline --lib --package aspen-node --package aspen-features --features aspen-node/fuzzing fuzz::
   '';
 
   untimed = {
