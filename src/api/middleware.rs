@@ -295,7 +295,7 @@ async fn admit(
 }
 
 fn is_etcd_route(route: &str) -> bool {
-    ETCD_PATHS.iter().any(|node| route.starts_with(node))
+    ETCD_PATHS.iter().any(|prefix| route.starts_with(prefix))
 }
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
