@@ -45,7 +45,8 @@ mkdir -p "$work/source"
 git ls-files -z --cached --others --exclude-standard |
   tar --create --null --ignore-failed-read --warning=no-failed-read --files-from - | tar --extract --directory "$work/source"
 cargo update --manifest-path "$work/source/Cargo.toml" "${LIBRARIES[@]}" || fail 'the lock file cannot be updated'
-if ! cmp --silent Cargo.lock "$work/source/Cargo.lock"; then
+# Only the versions are compared, because any update may also move other crates' dependencies between locked versions.
+if ! cmp --silent <(grep '^checksum' Cargo.lock) <(grep '^checksum' "$work/source/Cargo.lock"); then
   cd "$work/source"
   CARGO_TARGET_DIR="$work/build"
 fi
