@@ -12,6 +12,7 @@ use super::SNAPSHOT_PIECE_BYTES;
 use super::*;
 use crate::files::disk::RealDisk;
 use crate::files::format::blocks::{BlockError, SNAPSHOT_CHUNK_MAX_BYTES};
+use crate::mvcc::admissions::VERSION_KEY;
 use crate::mvcc::encoding;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{TableWriter, dump};
@@ -197,10 +198,11 @@ proptest! {
     fn any_tables_are_read_back_as_written(
         rows in vec(btree_map(vec(any::<u8>(), 0..6), vec(any::<u8>(), 0..50), 0..20), Table::ALL.len() - 1),
     ) {
-        // All but the facts, which the header is made of.
+        // The header is made of the facts and of the cluster's version, so those rows cannot hold any bytes.
         let rows = Table::ALL.into_iter().filter(|table| *table != Table::Meta).zip(rows);
         let original = tables(
-            rows.flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| (table, key, value))),
+            rows.flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| (table, key, value)))
+                .filter(|(table, key, _)| *table != Table::Admissions || key != VERSION_KEY),
         );
         prop_assert_eq!(dump(&read_back(&written(&original)).unwrap()).unwrap(), dump(&original).unwrap());
     }
