@@ -15,9 +15,9 @@ use super::watch::{Batch, SourceWatch};
 use super::{Interrupts, RENUMBERED, plain};
 use crate::error::CliError;
 
-/// Timeout for copying the remaining changes after the user interrupts the import. The user is told to stop
-/// the source's applications first, so few changes should remain.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// After the user has interrupted the import, it gives up if the source sends none of the remaining changes
+/// for this long. The whole catch-up has no timeout, because a failed import cannot be resumed.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Signals that arrive within this time after the first interrupt are ignored as duplicates. A later signal
 /// aborts the import.
@@ -147,14 +147,13 @@ impl<'c> Follower<'c> {
         let source = self.source;
         let ended = self.compare_leases().await?;
         let last = ended.by_revision;
-        let rest = async {
-            while self.revision() < last {
-                self.take(watch.next(source).await?).await?;
-            }
-            Ok::<_, CliError>(())
-        };
-        let late = || format!("the import did not catch up with revision {last} within {CATCH_UP_TIMEOUT:?}");
-        tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| source.failed(late()))??;
+        let stalled =
+            || format!("it sent no change for {PROGRESS_TIMEOUT:?}, although it is at revision {last}");
+        while self.revision() < last {
+            source.progress.mirrored(self.revision());
+            let batch = tokio::time::timeout(PROGRESS_TIMEOUT, watch.next(source)).await;
+            self.take(batch.map_err(|_| source.failed(stalled()))??).await?;
+        }
         self.leases.revoke_unused(self.client, &ended.leases).await?;
         self.leases.renew_all(self.client).await?;
         self.recopy_lost_keys().await
@@ -171,9 +170,7 @@ impl<'c> Follower<'c> {
         let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
         if matches!(self.target, Target::Mirror { .. }) {
             let missing = listed.iter().copied().filter(|lease| !self.leases.has(*lease)).collect();
-            for (lease, ttl_s) in self.source.lease_ttls_s(missing).await? {
-                self.leases.grant(self.client, lease, ttl_s).await?;
-            }
+            self.leases.grant_each(self.client, self.source.lease_ttls_s(missing).await?).await?;
         }
         let leases = self.leases.ids().into_iter().filter(|lease| !listed.contains(lease)).collect();
         Ok(Ended { leases, by_revision })
@@ -195,12 +192,15 @@ impl<'c> Follower<'c> {
     async fn write(&mut self, events: Vec<Event>) -> Result<(), CliError> {
         let leases = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.lease.cast_unsigned());
         let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
+        let mut unwritten = &events[..];
         for _ in 0..ATTEMPTS_MAX_COUNT {
-            for lease in leases.iter().filter(|lease| !self.leases.has(**lease)) {
-                let ttl_s = self.source.lease_ttl_s(*lease).await?.unwrap_or(TTL_MIN_S);
-                self.leases.grant(self.client, *lease, ttl_s).await?;
-            }
-            match self.send(&events).await {
+            let missing: Vec<u64> = leases.iter().copied().filter(|lease| !self.leases.has(*lease)).collect();
+            let ttls_s = self.source.lease_ttls_s(missing.clone()).await?;
+            // A lease that has ended in the source is granted too, because these events still attach keys to
+            // it.
+            let with_ttl_s = |lease| (lease, ttls_s.get(&lease).copied().unwrap_or(TTL_MIN_S));
+            self.leases.grant_each(self.client, missing.into_iter().map(with_ttl_s)).await?;
+            match self.send(&mut unwritten).await {
                 Err(CliError::Client(error)) if error.code() == code::LEASE_NOT_FOUND => {
                     self.leases.renew_each(self.client, leases.iter().copied()).await?;
                 }
@@ -210,7 +210,8 @@ impl<'c> Follower<'c> {
         Err(self.source.failed(LEASES_TOO_SHORT))
     }
 
-    async fn send(&mut self, events: &[Event]) -> Result<(), CliError> {
+    /// Writes `events`. If that fails, `events` is left with those that are not known to be written.
+    async fn send(&mut self, events: &mut &[Event]) -> Result<(), CliError> {
         match &mut self.target {
             Target::Plain(writer) => writer.write(self.client, events).await,
             Target::Mirror { id, steps, revisions_kept } => {

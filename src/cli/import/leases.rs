@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::error::CliError;
 
-/// Maximum number of concurrent lease renewals or revocations. They run concurrently because thousands of
-/// renewals may be due within a second.
+/// Maximum number of concurrent lease grants, renewals or revocations. They run concurrently because
+/// thousands of renewals may be due within a second.
 const RENEWALS_MAX_COUNT: usize = 64;
 
 /// How many times a lease is renewed within one time to live.
@@ -67,9 +67,19 @@ impl Leases {
         self.state.borrow_mut().leases.insert(lease, Lease { ttl, renew_at });
     }
 
+    /// Grants each lease with its time to live in seconds. Concurrent grants share their commits.
+    pub(super) async fn grant_each(
+        &self,
+        client: &KvClient,
+        ttls_s: impl IntoIterator<Item = (u64, u64)>,
+    ) -> Result<(), ClientError> {
+        let grant = |(lease, ttl_s)| self.grant(client, lease, ttl_s);
+        stream::iter(ttls_s).map(Ok).try_for_each_concurrent(RENEWALS_MAX_COUNT, grant).await
+    }
+
     /// Grants `lease` in the destination cluster under its ID from the source, and schedules its renewals.
     /// The lease starts with its full time to live, as it would after a leader change.
-    pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
+    async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
         let existed = match client.grant_lease(ttl_s.max(TTL_MIN_S), Some(lease)).await {
             Ok(_) => false,
             Err(error) if error.code() == code::LEASE_EXISTS => true,

@@ -35,11 +35,11 @@ struct Written {
 
 impl Writer {
     /// Applies `events` to the destination cluster, in as many transactions as needed. Fails if another
-    /// client has changed one of the keys. After an error, it is safe to call this again with the same
-    /// events.
-    pub(super) async fn write(&mut self, client: &KvClient, mut events: &[Event]) -> Result<(), CliError> {
+    /// client has changed one of the keys. `events` loses those that were written, so that another
+    /// call after an error sets no key back to an earlier value.
+    pub(super) async fn write(&mut self, client: &KvClient, events: &mut &[Event]) -> Result<(), CliError> {
         while !events.is_empty() {
-            let first = events.split_off(..count_for_one_write(events)).expect("it counts these events");
+            let (first, rest) = events.split_at(count_for_one_write(events));
             let success = first.iter().map(operation).collect();
             let compare = first.iter().map(|event| self.unchanged_by_others(&kv(event).key)).collect();
             let reply = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
@@ -53,6 +53,7 @@ impl Writer {
                 let key = Bytes::copy_from_slice(&kv(event).key);
                 self.0.insert(key, Written { revision: reply.revision, is_permanent });
             }
+            *events = rest;
         }
         Ok(())
     }
@@ -69,7 +70,8 @@ impl Writer {
 }
 
 /// Returns how many events from the start of `events` fit into one transaction, and at least 1. A transaction
-/// is limited in operations and bytes, and may change each key only once.
+/// is limited in operations and bytes, and may change each key only once. It ends inside a revision only if
+/// that revision fits into no transaction.
 fn count_for_one_write(events: &[Event]) -> usize {
     let mut keys = BTreeSet::new();
     let mut bytes = 0;
@@ -78,7 +80,11 @@ fn count_for_one_write(events: &[Event]) -> usize {
         bytes += 2 * kv.key.len() + kv.value.len();
         bytes <= WRITE_MAX_BYTES && keys.insert(kv.key.clone())
     });
-    fitting.count().max(1)
+    let count = fitting.count().max(1);
+    let Some(next) = events.get(count) else { return count };
+    let last_whole =
+        events[..count].iter().rposition(|event| kv(event).mod_revision != kv(next).mod_revision);
+    last_whole.map_or(count, |index| index + 1)
 }
 
 fn operation(event: &Event) -> RequestOp {
@@ -86,5 +92,27 @@ fn operation(event: &Event) -> RequestOp {
     match event.r#type() {
         EventType::Put => PutRequest { lease, ..PutRequest::new(key, value) }.into(),
         EventType::Delete => DeleteRangeRequest::from(KeyRange::key(key)).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts among events that are given as pairs of a revision and a key.
+    fn count(of: impl IntoIterator<Item = (i64, u8)>) -> usize {
+        let kv =
+            |(mod_revision, key)| KeyValue { mod_revision, key: vec![key].into(), ..KeyValue::default() };
+        let event = |pair| Event { kv: Some(kv(pair)), ..Event::default() };
+        count_for_one_write(&of.into_iter().map(event).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_transaction_ends_inside_a_revision_only_if_that_fits_into_none() {
+        assert_eq!(count([(1, 1), (2, 2), (2, 3)]), 3);
+        assert_eq!(count([(1, 1), (2, 2), (3, 1)]), 2);
+        assert_eq!(count([(1, 1), (2, 2), (2, 1)]), 1);
+        assert_eq!(count((0..120).map(|key| (i64::from(key / 60), key))), 60);
+        assert_eq!(count((0..120).map(|key| (1, key))), WRITE_MAX_OPS);
     }
 }

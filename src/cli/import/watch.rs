@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
 use aspen_model::messages::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use aspen_model::{Event, KeyRange, KeyValue, RangeResponse, limits};
+use futures::FutureExt;
 
 use super::grpc::{Connection, Failure, Responses};
 use super::history::{RANGE, probe};
@@ -49,6 +50,8 @@ pub(super) struct SourceWatch {
 #[derive(Default)]
 struct Received {
     events: VecDeque<Event>,
+    /// The size of `events` in a batch.
+    bytes: usize,
     /// The first revision whose events may not all have arrived. After a reconnect, the new watch starts at
     /// this revision.
     revision: i64,
@@ -65,33 +68,48 @@ impl SourceWatch {
         Ok(Self { responses: Some(open(source, received.revision).await?), received })
     }
 
-    /// Waits for the next batch, without a timeout. This is cancel-safe.
+    /// Waits for the next batch, without a timeout. The batch has all complete revisions that have arrived,
+    /// as far as they fit, because each batch costs the destination cluster a commit. This is cancel-safe.
     pub(super) async fn next(&mut self, source: &SourceStore<'_>) -> Result<Batch, CliError> {
         loop {
+            let mut received = Ok(());
+            while self.received.bytes < BATCH_BYTES
+                && let Some(response) = self.responses.as_mut().and_then(|it| it.next().now_or_never())
+            {
+                received = self.receive(source, response);
+            }
+            // The changes from before a failure come first. A lasting failure recurs on the next stream.
             if let Some(batch) = self.received.take_batch() {
                 return Ok(batch);
             }
+            received?;
             let Some(responses) = &mut self.responses else {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 self.responses = Some(open(source, self.received.revision).await?);
                 self.received.expect_repetition();
                 continue;
             };
-            match responses.next().await.and_then(validate) {
-                Ok(response) => {
-                    response.events.iter().map(kv).for_each(|kv| source.history.record(kv, kv.mod_revision));
-                    self.received.add(response);
-                }
-                Err(
-                    Failure::Unavailable(_)
-                    | Failure::Ambiguous(_)
-                    | Failure::Tls(_)
-                    | Failure::StaleToken(_),
-                ) => {
-                    self.responses = None;
-                }
-                Err(failure) => return Err(source.error(&failure)),
+            let response = responses.next().await;
+            self.receive(source, response)?;
+        }
+    }
+
+    /// Buffers the events of a response. A failure closes the stream, and is an error unless it may pass.
+    fn receive(
+        &mut self,
+        source: &SourceStore<'_>,
+        response: Result<WatchResponse, Failure>,
+    ) -> Result<(), CliError> {
+        match response.and_then(validate).inspect_err(|_| self.responses = None) {
+            Ok(response) => {
+                response.events.iter().map(kv).for_each(|kv| source.history.record(kv, kv.mod_revision));
+                self.received.add(response);
+                Ok(())
             }
+            Err(
+                Failure::Unavailable(_) | Failure::Ambiguous(_) | Failure::Tls(_) | Failure::StaleToken(_),
+            ) => Ok(()),
+            Err(failure) => Err(source.error(&failure)),
         }
     }
 }
@@ -132,6 +150,10 @@ pub(super) fn kv(event: &Event) -> &KeyValue {
     event.kv.as_ref().expect("each event of the source has a key")
 }
 
+fn bytes_of(event: &Event) -> usize {
+    kv(event).key.len() + kv(event).value.len() + limits::KV_OVERHEAD_BYTES
+}
+
 impl Received {
     fn expect_repetition(&mut self) {
         self.repeated_count = self.count;
@@ -148,6 +170,7 @@ impl Received {
                 (self.revision, self.count) = (kv(&event).mod_revision, 0);
             }
             self.count += 1;
+            self.bytes += bytes_of(&event);
             self.events.push_back(event);
         }
         if ends_revision {
@@ -158,7 +181,9 @@ impl Received {
     fn take_batch(&mut self) -> Option<Batch> {
         let (count, is_partial) = next_batch(&self.events, self.count > 0)?;
         let revision = kv(&self.events[count - 1]).mod_revision.cast_unsigned();
-        Some(Batch { events: self.events.drain(..count).collect(), revision, is_partial })
+        let events: Vec<Event> = self.events.drain(..count).collect();
+        self.bytes -= events.iter().map(bytes_of).sum::<usize>();
+        Some(Batch { events, revision, is_partial })
     }
 }
 
@@ -171,7 +196,7 @@ fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, boo
         if count > 0 && kv(&events[count - 1]).mod_revision != kv(event).mod_revision {
             complete_count = count;
         }
-        bytes += kv(event).key.len() + kv(event).value.len() + limits::KV_OVERHEAD_BYTES;
+        bytes += bytes_of(event);
         if complete_count > 0 && bytes > BATCH_BYTES {
             return Some((complete_count, false));
         }
@@ -213,7 +238,7 @@ mod tests {
                 }
             }
             assert!(
-                given == all && received.revision == 8,
+                given == all && (received.revision, received.bytes) == (8, 0),
                 "cut after {cut}, in fragments of {fragment_count}"
             );
         }

@@ -1,9 +1,16 @@
 //! Imports from a real etcd.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use aspen_model::{KeyRange, Revision, limits};
+use aspen_model::messages::etcdserverpb::{
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+};
+use aspen_model::{
+    DeleteRangeRequest, KeyRange, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
+    RangeResponse, Revision, TxnRequest, TxnResponse, limits,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustix::process::Signal;
 use serde_json::json;
@@ -12,7 +19,9 @@ use super::Import;
 use crate::support::bearer::{post, text};
 use crate::support::cluster::Cluster;
 use crate::support::etcd::Etcd;
-use crate::support::eventually;
+use crate::support::grpc::Grpc;
+use crate::support::node::Node;
+use crate::support::{eventually, preload};
 
 const PLAIN_FLAGS: &str = "--enable-grpc-gateway=false";
 const TLS_FLAGS: &str =
@@ -151,4 +160,66 @@ async fn import_writes_nothing_if_the_last_key_does_not_fit() {
     assert!(said.contains("cannot import the key that begins with last"), "{said}");
     assert_eq!(cluster.client().range(KeyRange::all()).await.unwrap().revision, Revision(1));
     assert!(!cluster.nodes[0].get("/audit").body.contains("restore begin"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_from_a_busy_etcd_shares_its_slow_commits_and_keeps_each_revision() {
+    const WRITERS_COUNT: i64 = 8;
+    const ROUNDS_COUNT: i64 = 100;
+    let Some(mut etcd) = Etcd::find("http", "import_from_a_busy_etcd") else { return };
+    etcd.start(PLAIN_FLAGS);
+    let dir = tempfile::tempdir().unwrap();
+    let library =
+        preload::build(dir.path(), include_str!("../../membership/slow_syncs.c"), &["-DDELAY_MS=40"]);
+    let slow = dir.path().join("slow");
+    let mut node = Node::new(1, dir.path(), &[])
+        .with_env("LD_PRELOAD", library.to_str().unwrap())
+        .with_env("SLOW_WHILE", slow.to_str().unwrap());
+    node.start_serving();
+    let import = Import::start(&etcd.url, &node);
+    import.follows().await;
+    fs::write(slow, "").unwrap();
+
+    println!("transactions move keys, and each fourth has a new lease, half of which end at once");
+    let (old, new) = tokio::join!(Grpc::connect(etcd.address), Grpc::connect(node.http()));
+    let write = async |writer: i64| {
+        for round in 0..ROUNDS_COUNT {
+            let lease = if round % 4 == 0 { 1 + writer * ROUNDS_COUNT + round } else { 0 };
+            if lease != 0 {
+                let grant = LeaseGrantRequest { id: lease, ttl: 600 };
+                old.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).await.unwrap();
+            }
+            let key = |round: i64| format!("{writer}/{}", round % 6);
+            let put = PutRequest { lease, ..PutRequest::new(key(round), round.to_string()) };
+            let delete = DeleteRangeRequest::from(KeyRange::key(key(round + 1)));
+            let txn = TxnRequest { success: vec![put.into(), delete.into()], ..TxnRequest::default() };
+            old.call::<TxnResponse>("KV/Txn", &txn).await.unwrap();
+            if round % 8 == 0 {
+                old.call::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: lease })
+                    .await
+                    .unwrap();
+            }
+        }
+    };
+    futures::future::join_all((0..WRITERS_COUNT).map(write)).await;
+    import.interrupt();
+    let (status, said) = import.ended();
+    assert!(status.success() && !said.contains("warning"), "{said}");
+
+    let at = async |store: &Grpc, revision| {
+        let read = RangeRequest { revision, ..KeyRange::all().into() };
+        let found = store.call::<RangeResponse>("KV/Range", &read).await.unwrap();
+        (found.header.unwrap().revision, found.kvs)
+    };
+    let (last, _) = at(&old, 0).await;
+    for revision in 2..=last {
+        assert_eq!(at(&new, revision).await, at(&old, revision).await, "at revision {revision}");
+    }
+    let leases = async |store: &Grpc| {
+        let listed = store.call::<LeaseLeasesResponse>("Lease/LeaseLeases", &LeaseLeasesRequest {}).await;
+        BTreeSet::from_iter(listed.unwrap().leases.iter().map(|lease| lease.id))
+    };
+    assert_eq!(leases(&new).await, leases(&old).await);
+    let steps = node.figure(r#"aspen_http_requests_total{route="/restore",status="200"}"#);
+    assert!((1.0..last as f64 / 2.0).contains(&steps), "{steps} commits for {last} revisions");
 }
