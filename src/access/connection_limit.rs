@@ -71,6 +71,11 @@ impl ConnectionLimit {
         self.permits.available_permits() * 2 <= self.max || of_source * 2 >= self.of_source_max
     }
 
+    /// The number of slots that are taken, by all sources together.
+    pub fn taken_count(&self) -> usize {
+        self.max - self.permits.available_permits()
+    }
+
     /// Whether `slot` was taken from this limit, and not from another one.
     pub fn contains(&self, slot: &Slot) -> bool {
         Arc::ptr_eq(&self.taken, &slot.taken)

@@ -75,7 +75,7 @@ pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestMetrics, TunnelMetrics};
 use self::middleware::cluster_id::OwnCluster;
 use self::refusal::Refusal;
-use self::server::connection::Connection;
+use self::server::connection::{Connection, ConnectionSlots};
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::issued::{CertificateRequest, IssuedCertificate};
 pub use self::server::tls::{OwnCertificate, Tls, TlsProblem, TlsSource};
@@ -202,6 +202,7 @@ struct Shared {
     api: ApiState,
     bounds: Bounds,
     open: OpenAccount,
+    slots: ConnectionSlots,
     stream_shortage: StreamShortage,
     input: InputAccount,
     unsent: sending::Unsent,
@@ -238,11 +239,6 @@ struct Shared {
 }
 
 impl Shared {
-    fn connections_max_count(&self) -> usize {
-        aspen_access::open_files::connections_max_count()
-            .min(self.open.idle_limit_bytes(Priority::Connection) / CONNECTION_BYTES)
-    }
-
     fn request_limits(&self) -> limits::RequestLimits {
         self.api.service.as_ref().map(|services| services.kv.limits()).unwrap_or_default()
     }
@@ -265,6 +261,9 @@ impl Api {
 
     fn within(state: ApiState, bounds: Bounds) -> Self {
         let memory = state.memory;
+        let open = OpenAccount::new(memory.open_bytes);
+        let connections_max_count = aspen_access::open_files::connections_max_count()
+            .min(open.idle_limit_bytes(Priority::Connection) / CONNECTION_BYTES);
         let shared = Arc::new(Shared {
             replies: state
                 .service
@@ -275,7 +274,8 @@ impl Api {
             large_calls: Offload::default(),
             api: state,
             bounds,
-            open: OpenAccount::new(memory.open_bytes),
+            open,
+            slots: ConnectionSlots::new(connections_max_count),
             stream_shortage: StreamShortage::default(),
             input: InputAccount::new(bounds, memory.stream_window_bytes),
             unsent: sending::Unsent::default(),

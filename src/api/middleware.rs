@@ -29,6 +29,7 @@ use super::error::{ApiError, InternalCause};
 use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::{Audience, MONITORING_PATHS, Policy};
+use crate::idling::may_idle;
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
@@ -182,16 +183,8 @@ async fn answer<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_open = kind == Kind::Probes;
-    // A connection beyond the connection limit normally serves only probes, monitoring and operators. But if
-    // the node requires a token, `admit` has already verified the sender, and the request is served anyway.
-    let has_shown_token = shared.api.access.needs_token();
-    if sender.connection.is_for_probe
-        && !is_open
-        && route.is_some_and(|route| !MONITORING_PATHS.contains(&route))
-        && !take_operator_slot(shared, route, sender).boxed().await
-        && !has_shown_token
-    {
-        return Err(ApiError::ConnectionsFull { max_count: shared.connections_max_count() });
+    if sender.connection.is_for_probe && !is_open {
+        admit_beyond_limit(shared, route, sender).boxed().await?;
     }
     if !is_open && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers()) {
         body::drain_refused(request).await;
@@ -214,6 +207,28 @@ async fn answer<F: Future<Output = Response>>(
         Some(Ok(response)) => Ok(response),
         Some(Err(panic)) => Err(panicked(&*panic)),
         None => Err(ApiError::Timeout { waited_ms: u64::try_from(bound.as_millis()).unwrap_or(u64::MAX) }),
+    }
+}
+
+/// Decides whether a request is served on a connection that exceeds the connection limit. Those of monitoring
+/// and operators are, and so are all requests if the node requires a token, because `admit` has then verified
+/// the sender.
+async fn admit_beyond_limit(
+    shared: &Shared,
+    route: Option<&str>,
+    sender: &Credentials,
+) -> Result<(), ApiError> {
+    let Some(path) = route.filter(|route| !MONITORING_PATHS.contains(route)) else { return Ok(()) };
+    if take_operator_slot(shared, route, sender).await || shared.api.access.needs_token() {
+        return Ok(());
+    }
+    match sender.connection.channel {
+        // A client closes its idle connection between two renewals of a long lease.
+        _ if path == "/leases/{id}/renew" => Ok(()),
+        // The watches of the program that embeds the node may have taken all of its connections.
+        Channel::InProcess if !may_idle(path) => Ok(()),
+        Channel::InProcess => Err(ApiError::OpenFull { max_bytes: shared.api.memory.open_bytes }),
+        _ => Err(ApiError::ConnectionsFull { max_count: shared.slots.max_count }),
     }
 }
 

@@ -70,7 +70,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use self::backoff::Backoff;
 use self::calls::Calls;
 use self::connection::{
-    Channel, Connection, ConnectionSlot, ConnectionSlots, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, LimitsHit,
+    Channel, Connection, ConnectionSlot, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, LimitsHit,
 };
 use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
@@ -155,8 +155,7 @@ pub fn serve(
             withdrawn_certificates: Mutex::default(),
             shutdown,
         });
-        let max_count = server.api.shared.connections_max_count();
-        let mut slots = ConnectionSlots::new(max_count);
+        let slots = &server.api.shared.slots;
         let mut limits_hit = LimitsHit::default();
         let connections = TaskTracker::new();
         let mut incoming = futures::stream::select_all(listeners.into_iter().map(ClientListener::incoming));
@@ -180,7 +179,11 @@ pub fn serve(
                 }
             };
             let charge = server.api.charge_connection();
-            let slot = if charge.is_some() { slots.admit(addr) } else { Some(slots.admit_for_probe()) };
+            let slot = match stream {
+                _ if charge.is_none() => Some(slots.admit_for_probe()),
+                Accepted::InProcess(_) => Some(ConnectionSlot::Granted { slot: None, unauthenticated: None }),
+                _ => slots.admit(addr),
+            };
             let Some(slot) = slot else {
                 let limit = format!(
                     "{HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address"

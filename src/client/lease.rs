@@ -14,7 +14,9 @@ mod renewal;
 use std::time::Duration;
 
 use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
-use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Reply, Revision, TxnRequest, code};
+use aspen_model::{
+    Compare, Event, EventType, KeyRange, KeyValue, PutRequest, Reply, Revision, TxnRequest, code,
+};
 use bytes::Bytes;
 use hyper::Method;
 
@@ -23,7 +25,7 @@ pub use self::kept::Lease;
 pub use self::lock::Lock;
 pub use self::registration::Registration;
 use super::request::{Call, Repeat};
-use super::{ClientError, KvClient, to_json};
+use super::{ClientError, KvClient, Watch, to_json};
 
 /// A lease renewal that gets no answer is sent to the same addresses again, until at least this many attempts
 /// have started. A load balancer may send several attempts to the same failed member, so more may be needed
@@ -148,22 +150,52 @@ impl KvClient {
         is_lease_gone(error) || error.is_passing() && (lease.is_some() || self.seen() > Revision(0))
     }
 
-    /// Waits until `key` is deleted, or `is_same` no longer recognizes it.
+    /// Waits until `key` is deleted, or `is_same` no longer recognizes it. One watch stays open for the whole
+    /// wait, even if reads fail, because a full node would refuse a new one.
     async fn await_end_of(
         &self,
         key: &Bytes,
         is_same: impl Fn(&KeyValue) -> bool,
     ) -> Result<(), ClientError> {
+        while let Some(revision) = self.read_if_same(key, &is_same).await? {
+            let watch = self.watch(&KeyRange::key(key.clone()), Some(revision.next()))?;
+            let ended = tokio::select! {
+                ended = watch_until_end(watch, &is_same) => ended,
+                ended = self.reread_until_end(key, &is_same) => ended,
+            };
+            match ended {
+                Err(error) if error.code() == code::COMPACTED => {}
+                ended => return ended,
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads `key`. Returns the revision of the read if the key exists, and `is_same` recognizes it.
+    async fn read_if_same(
+        &self,
+        key: &Bytes,
+        is_same: impl Fn(&KeyValue) -> bool,
+    ) -> Result<Option<Revision>, ClientError> {
+        let read = self.range(KeyRange::key(key.clone())).await?;
+        Ok(read.range.kvs.first().is_some_and(is_same).then_some(read.revision))
+    }
+
+    /// Reads `key` every [`REREAD_INTERVAL`], until it is gone. An outage only makes it read again sooner.
+    async fn reread_until_end(
+        &self,
+        key: &Bytes,
+        is_same: impl Fn(&KeyValue) -> bool,
+    ) -> Result<(), ClientError> {
+        let mut pause = REREAD_INTERVAL;
         loop {
-            let read = self.range(KeyRange::key(key.clone())).await?;
-            if read.range.kvs.first().is_none_or(|kv| !is_same(kv)) {
-                return Ok(());
-            }
-            let mut watch = self.watch(&KeyRange::key(key.clone()), Some(read.revision.next()))?;
-            match tokio::time::timeout(REREAD_INTERVAL, watch.next()).await {
-                Ok(Err(error)) if error.code() != code::COMPACTED => return Err(error),
-                _ => {}
-            }
+            tokio::time::sleep(pause).await;
+            pause = match self.read_if_same(key, &is_same).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(_)) => REREAD_INTERVAL,
+                Err(error) if error.is_passing() => RETRY_PAUSE,
+                Err(error) => return Err(error),
+            };
         }
     }
 
@@ -188,6 +220,18 @@ impl KvClient {
             waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
             reason: reason.to_owned(),
             outcome_unknown: None,
+        }
+    }
+}
+
+/// Waits until the watch of a key reports its deletion, or a value that `is_same` does not recognize.
+async fn watch_until_end(mut watch: Watch, is_same: impl Fn(&KeyValue) -> bool) -> Result<(), ClientError> {
+    loop {
+        let events = watch.next().await?.events;
+        let keeps_key =
+            |event: &Event| event.r#type() == EventType::Put && event.kv.as_ref().is_some_and(&is_same);
+        if !events.iter().all(keeps_key) {
+            return Ok(());
         }
     }
 }

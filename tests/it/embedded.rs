@@ -6,6 +6,7 @@ mod lifecycle;
 mod member;
 mod start;
 mod testing;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::env;

@@ -7,6 +7,7 @@
 //! # Invariants
 //! - The number of slots is derived from the limits on open files and memory. One source address may take all
 //!   but a sixteenth of the slots. All loopback addresses together count as one source.
+//! - A stream in memory has no file descriptor, so it takes no slot. Only its memory is limited.
 //! - Unauthenticated connections may take `HTTP_UNAUTHENTICATED_MAX_COUNT` slots, but at most half of all
 //!   slots. One source may have `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` such connections, and its further
 //!   ones are closed.
@@ -60,20 +61,21 @@ const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 /// Counts the node's client connections against their limits. Each admitted connection holds a slot until it
 /// closes.
 pub(crate) struct ConnectionSlots {
-    max_count: usize,
+    pub(crate) max_count: usize,
     all: ConnectionLimit,
     unauthenticated: ConnectionLimit,
     known: Arc<KnownSources>,
     /// The cancellation tokens of the connections that got no slot and are served only briefly, the oldest
     /// first. Cancelling a token closes its connection, and a connection that ends cancels its token.
-    probes: VecDeque<CancellationToken>,
+    probes: Mutex<VecDeque<CancellationToken>>,
 }
 
 /// Whether a new connection gets a slot within the connection limit, or is served only briefly.
 pub(crate) enum ConnectionSlot {
-    /// The connection is within the limit, and holds `slot`. If it comes from another machine, it also holds
-    /// a slot of the separate limit on unauthenticated connections, until one of its requests is authorized.
-    Granted { slot: Slot, unauthenticated: Option<Slot> },
+    /// The connection is within the limit, and holds `slot` unless it is a stream in memory. If it comes from
+    /// another machine, it also holds a slot of the separate limit on unauthenticated connections, until one
+    /// of its requests is authorized.
+    Granted { slot: Option<Slot>, unauthenticated: Option<Slot> },
     /// The connection limit is reached. The connection is served only briefly, which is enough for a health
     /// probe. Cancelling this token closes it.
     ForProbe(CancellationToken),
@@ -175,7 +177,11 @@ impl ConnectionSlots {
             HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT,
         );
         let known = Arc::new(KnownSources::new((max_count - unauthenticated_max_count(max_count)) / 2));
-        Self { max_count, all, unauthenticated, known, probes: VecDeque::new() }
+        Self { max_count, all, unauthenticated, known, probes: Mutex::default() }
+    }
+
+    pub(crate) fn taken_count(&self) -> usize {
+        self.all.taken_count()
     }
 
     pub(crate) fn origin(&self, addr: SocketAddr) -> Option<Origin> {
@@ -195,7 +201,7 @@ impl ConnectionSlots {
 
     /// Admits a new connection from `addr`, either within the connection limit or only briefly. Returns
     /// `None` if it must be closed, because that address has too many unauthenticated connections.
-    pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionSlot> {
+    pub(crate) fn admit(&self, addr: SocketAddr) -> Option<ConnectionSlot> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
         let spare = self.origin(addr).and_then(|origin| origin.take_spare());
@@ -206,7 +212,7 @@ impl ConnectionSlots {
             None => return Some(self.admit_for_probe()),
         };
         match self.all.take(source) {
-            Some(slot) => Some(ConnectionSlot::Granted { slot, unauthenticated }),
+            slot @ Some(_) => Some(ConnectionSlot::Granted { slot, unauthenticated }),
             None => Some(self.admit_for_probe()),
         }
     }
@@ -217,15 +223,16 @@ impl ConnectionSlots {
         self.all.take(Source::Client(key))
     }
 
-    pub(crate) fn admit_for_probe(&mut self) -> ConnectionSlot {
-        self.probes.retain(|probe| !probe.is_cancelled());
-        if self.probes.len() == HTTP_PROBES_MAX_COUNT
-            && let Some(oldest) = self.probes.pop_front()
+    pub(crate) fn admit_for_probe(&self) -> ConnectionSlot {
+        let mut probes = lock_anyway(&self.probes);
+        probes.retain(|probe| !probe.is_cancelled());
+        if probes.len() == HTTP_PROBES_MAX_COUNT
+            && let Some(oldest) = probes.pop_front()
         {
             oldest.cancel();
         }
         let given_up = CancellationToken::new();
-        self.probes.push_back(given_up.clone());
+        probes.push_back(given_up.clone());
         ConnectionSlot::ForProbe(given_up)
     }
 }
@@ -302,7 +309,7 @@ mod tests {
 
     const MAX_COUNT: usize = 5_000;
 
-    fn admit(slots: &mut ConnectionSlots, from: &str) -> Option<ConnectionSlot> {
+    fn admit(slots: &ConnectionSlots, from: &str) -> Option<ConnectionSlot> {
         slots.admit(format!("{from}:50000").parse().unwrap())
     }
 
@@ -312,45 +319,45 @@ mod tests {
 
     #[test]
     fn one_address_takes_its_part_of_the_unauthenticated_slots_until_it_shows_the_token() {
-        let mut slots = ConnectionSlots::new(MAX_COUNT);
+        let slots = ConnectionSlots::new(MAX_COUNT);
         let of_source = HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
-        let mut silent: Vec<_> = (0..of_source).map(|_| admit(&mut slots, "192.0.2.1")).collect();
+        let mut silent: Vec<_> = (0..of_source).map(|_| admit(&slots, "192.0.2.1")).collect();
         assert!(silent.iter().all(|slot| is_granted(slot.as_ref())));
-        assert!(admit(&mut slots, "192.0.2.1").is_none());
+        assert!(admit(&slots, "192.0.2.1").is_none());
         for other in ["192.0.2.2", "127.0.0.1"] {
-            assert!(is_granted(admit(&mut slots, other).as_ref()), "{other}");
+            assert!(is_granted(admit(&slots, other).as_ref()), "{other}");
         }
         let Some(Some(ConnectionSlot::Granted { unauthenticated, .. })) = silent.first_mut() else {
             panic!("it has a slot")
         };
         *unauthenticated = None;
-        assert!(is_granted(admit(&mut slots, "192.0.2.1").as_ref()));
+        assert!(is_granted(admit(&slots, "192.0.2.1").as_ref()));
     }
 
     #[test]
     fn unauthenticated_clients_leave_room_for_this_machine_and_for_probes() {
-        let mut slots = ConnectionSlots::new(MAX_COUNT);
+        let slots = ConnectionSlots::new(MAX_COUNT);
         let addresses =
             (0..HTTP_UNAUTHENTICATED_MAX_COUNT).map(|number| format!("198.51.100.{}", number % 200));
-        let unauthenticated: Vec<_> = addresses.map(|from| admit(&mut slots, &from)).collect();
+        let unauthenticated: Vec<_> = addresses.map(|from| admit(&slots, &from)).collect();
         assert!(unauthenticated.iter().all(|slot| is_granted(slot.as_ref())));
-        assert!(!is_granted(admit(&mut slots, "192.0.2.1").as_ref()));
+        assert!(!is_granted(admit(&slots, "192.0.2.1").as_ref()));
         assert_eq!(slots.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
-        assert!(is_granted(admit(&mut slots, "127.0.0.1").as_ref()));
+        assert!(is_granted(admit(&slots, "127.0.0.1").as_ref()));
     }
 
     #[test]
     fn known_address_gets_a_limited_number_of_spare_connections() {
-        let mut slots = ConnectionSlots::new(MAX_COUNT);
+        let slots = ConnectionSlots::new(MAX_COUNT);
         slots.origin("192.0.2.1:1".parse().unwrap()).unwrap().note_authenticated();
-        let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&mut slots, "192.0.2.1")).collect();
+        let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&slots, "192.0.2.1")).collect();
         let spares = (MAX_COUNT - HTTP_UNAUTHENTICATED_MAX_COUNT) / 4;
         assert_eq!(open.len(), spares + HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT);
     }
 
     #[test]
     fn spare_connections_are_kept_at_their_limit_and_others_once_one_has_closed() {
-        let mut slots = ConnectionSlots::new(16);
+        let slots = ConnectionSlots::new(16);
         let addr = "192.0.2.1:1".parse().unwrap();
         slots.origin(addr).unwrap().note_authenticated();
         let [first, second, third] = std::array::from_fn(|_| {
@@ -369,18 +376,18 @@ mod tests {
 
     #[test]
     fn all_addresses_of_this_machine_are_one_source() {
-        let mut slots = ConnectionSlots::new(MAX_COUNT);
+        let slots = ConnectionSlots::new(MAX_COUNT);
         let addresses = (0..of_source_max_count(MAX_COUNT)).map(|n| format!("127.0.0.{}", n % 200));
-        let own: Vec<_> = addresses.map(|from| admit(&mut slots, &from)).collect();
+        let own: Vec<_> = addresses.map(|from| admit(&slots, &from)).collect();
         assert!(own.iter().all(|slot| is_granted(slot.as_ref())));
-        assert!(!is_granted(admit(&mut slots, "127.0.0.1").as_ref()));
-        assert!(is_granted(admit(&mut slots, "192.0.2.1").as_ref()));
+        assert!(!is_granted(admit(&slots, "127.0.0.1").as_ref()));
+        assert!(is_granted(admit(&slots, "192.0.2.1").as_ref()));
     }
 
     #[test]
     fn of_connections_without_a_slot_the_newest_are_kept() {
-        let mut slots = ConnectionSlots::new(MAX_COUNT);
-        let mut probe = || match slots.admit_for_probe() {
+        let slots = ConnectionSlots::new(MAX_COUNT);
+        let probe = || match slots.admit_for_probe() {
             ConnectionSlot::ForProbe(given_up) => given_up,
             ConnectionSlot::Granted { .. } => panic!("there is no slot"),
         };

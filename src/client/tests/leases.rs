@@ -1,6 +1,9 @@
 //! What leases and updates do if an answer is late or missing.
 
-use futures::FutureExt;
+use std::convert::Infallible;
+
+use axum::response::IntoResponse;
+use futures::{FutureExt, StreamExt, stream};
 
 use super::*;
 
@@ -134,4 +137,55 @@ async fn registration_returns_after_a_full_disk() {
     let registration = client(&[node.address]).register("a", "1", 600).await.unwrap();
     await_requests(&node, 9).await;
     assert!(registration.ended().now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn holder_keeps_one_watch_while_reads_are_refused_and_a_read_finds_a_missed_deletion() {
+    let own = json!({"key": "bG9jay83", "value": "", "create_revision": 5, "mod_revision": 5, "version": 1, "lease": 7});
+    let reply = |kvs: Json| {
+        let reply = json!({
+            "lease": 7, "ttl_s": 600, "revision": 5, "kvs": kvs, "more": false,
+            "succeeded": true, "results": [], "replayed": false
+        });
+        (StatusCode::OK, reply)
+    };
+    let answer = Arc::new(Mutex::new(reply(json!([own]))));
+    let paths = Arc::new(Mutex::new(Vec::new()));
+    let (current, seen) = (answer.clone(), paths.clone());
+    let router = Router::new().fallback(async move |uri: Uri| {
+        seen.lock().unwrap().push(uri.path().to_owned());
+        if uri.path() == "/watch" {
+            let seconds = stream::repeat(()).then(|()| tokio::time::sleep(Duration::from_secs(1)));
+            return axum::body::Body::from_stream(seconds.map(|()| Ok::<_, Infallible>("id: 5\n\n")))
+                .into_response();
+        }
+        let (status, body) = current.lock().unwrap().clone();
+        (status, axum::Json(body)).into_response()
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = client(&[listener.local_addr().unwrap()]);
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    let count = |path: &str| paths.lock().unwrap().iter().filter(|asked| *asked == path).count();
+    let mut held = client.hold("lock", "", 600).await.unwrap();
+    let lost = tokio::spawn(async move { held.lost().await });
+    let pass = async |seconds| {
+        for _ in 0..seconds * 5 {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            skip_to(tokio::time::Instant::now() + Duration::from_millis(200)).await;
+        }
+    };
+
+    let reads_before = count("/read");
+    pass(35).await;
+    assert!(count("/read") >= reads_before + 4, "{paths:?}");
+
+    let full = json!({"error": ErrorBody::new("overloaded", "it is full", "try again")});
+    *answer.lock().unwrap() = (StatusCode::SERVICE_UNAVAILABLE, full);
+    pass(60).await;
+    assert!(!lost.is_finished());
+
+    *answer.lock().unwrap() = reply(json!([]));
+    pass(10).await;
+    assert!(matches!(lost.now_or_never(), Some(Ok(ClientError::OutOfQueue { .. }))));
+    assert_eq!(count("/watch"), 1);
 }
