@@ -388,6 +388,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="AspenOpenFilesRunOut"}', value: 1}
 
+  - name: each limit that is nearly used up raises an alert, unless that passes at once
+    interval: 1m
+    input_series:
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="leases_run_out"}', values: 0 1 0x3 1x9 0x5}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="connections_run_out"}', values: 0x9 1x4 0x5}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="watches_run_out"}', values: 0x9 2x4 0x5}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="b", code="watches_run_out"}', values: 0x9 2x4 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="AspenCapacityRunsOut"}', value: 1}
+      - expr: *firing
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="AspenCapacityRunsOut"}', value: 3}
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+
   - name: unauthenticated peers flood the port
     interval: 1m
     input_series:

@@ -162,6 +162,15 @@ groups:
             A write waits for the disks of a majority and for the network. Compare the panel "Log fsync" with the
             round-trip times in `aspen status`, and transfer leadership away from a slow node with
             `aspen member transfer-leader`.
+      - alert: AspenCapacityRunsOut
+        expr: max by (job, code) (aspen_cluster_findings{code=~"leases_run_out|connections_run_out|watches_run_out"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Clients use at least 80% of a limit in {{ $labels.job }} ({{ $labels.code }}).
+          description: >-
+            Run `aspen doctor`, which names the limit. At that limit, new leases, connections or watches are refused. See
+            docs/operating/monitoring.md#find-the-client-that-fills-a-node.
 
   - name: aspen-disk
     rules:

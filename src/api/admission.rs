@@ -19,6 +19,7 @@
 //! its memory within seconds.
 
 pub(crate) mod body;
+mod capacity;
 pub(crate) mod elements;
 pub(crate) mod input;
 pub(crate) mod new_streams;

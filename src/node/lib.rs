@@ -275,12 +275,14 @@ impl Node {
             dialer: started.dialer.clone(),
             cluster: cluster.clone(),
         };
+        let client_api = Api::new(api.clone());
         let member = Member {
             resources: &resources,
             started: &started,
             services,
             cluster,
             api: &api,
+            client_api: &client_api,
             agents: running.agents.clone(),
             comparison: Comparison { actors: running.actors.clone(), cluster: cluster.clone() },
             sessions,
@@ -296,7 +298,7 @@ impl Node {
         }
         // Start serving clients last, so that no request is refused just because the cluster was not
         // bootstrapped yet. Clients that connected earlier have been waiting in the listen backlog.
-        tasks.http(port, listeners.metrics, Api::new(api.clone()), drained.clone());
+        tasks.http(port, listeners.metrics, client_api, drained.clone());
         let api = Arc::new(api);
         Ok(Self {
             resources,

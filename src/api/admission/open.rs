@@ -193,6 +193,11 @@ impl OpenAccount {
         }
     }
 
+    /// The charged memory that counts towards [`Self::idle_limit_bytes`].
+    pub(crate) fn idle_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed).saturating_sub(self.used_bulk_bytes.load(Ordering::Relaxed))
+    }
+
     fn limit_bytes(&self, priority: Priority) -> usize {
         let all_bytes = self.capacity_bytes - self.capacity_bytes / SPARE_DIVISOR;
         match priority {

@@ -37,6 +37,9 @@ const ALERTED_CODES: &[&str] = &[
     "recovered_node_runs",
     "old_member_runs",
     "other_cluster",
+    "leases_run_out",
+    "connections_run_out",
+    "watches_run_out",
 ];
 
 /// The pause between two lookups of the latest backup's time. Each lookup may read the entire audit log.

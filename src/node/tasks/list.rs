@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_api::ApiState;
+use aspen_api::{Api, ApiState};
 use aspen_cluster::agents::Agents;
 use aspen_cluster::comparison::Comparison;
 use aspen_cluster::connections::Connections;
@@ -45,6 +45,7 @@ pub(crate) struct Member<'a> {
     pub agents: Arc<Agents>,
     pub cluster: &'a Arc<RaftCluster>,
     pub api: &'a ApiState,
+    pub client_api: &'a Api,
     pub comparison: Comparison,
     pub sessions: Connections,
     pub metrics: Metrics,
@@ -65,7 +66,7 @@ pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
 
 fn storage(
     tasks: &Tasks<'_>,
-    Member { resources, started, services, cluster, comparison, presence, .. }: &Member<'_>,
+    Member { resources, started, services, cluster, client_api, comparison, presence, .. }: &Member<'_>,
 ) {
     let Resources { config, medium, metadata, data_dir, .. } = resources;
     let (every_entries, every_bytes) = (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
@@ -99,6 +100,7 @@ fn storage(
     let check = SelfCheck {
         node_id: metadata.node_id(),
         replica: services.replica.clone(),
+        client_api: (*client_api).clone(),
         data_dir: matches!(medium, Medium::DataDir).then(|| data_dir.path().to_owned()),
         tls: resources.tls.clone(),
         certificate: resources.tls.clone().map(|tls| CertificateCheck {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_api::{CertificateRole, Expiry, Tls};
+use aspen_api::{Api, CertificateRole, Expiry, Tls};
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::clock::now_ms;
 use aspen_model::status::Finding;
@@ -37,6 +37,7 @@ const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 pub(super) struct SelfCheck {
     pub node_id: NodeId,
     pub replica: Arc<Replica>,
+    pub client_api: Api,
     /// The data directory to check, or `None` if the node is configured to keep its data in memory.
     pub data_dir: Option<PathBuf>,
     pub tls: Option<Tls>,
@@ -89,7 +90,8 @@ impl SelfCheck {
         ];
         let expiring = certificates(&node, self.tls.as_ref().map(Tls::expiring).unwrap_or_default());
         let names = self.tls.iter().flat_map(|tls| tls.missing_names(&node));
-        expiring.into_iter().chain(names).chain(findings.into_iter().flatten()).collect()
+        let capacity = self.client_api.capacity_findings(&node);
+        expiring.into_iter().chain(names).chain(capacity).chain(findings.into_iter().flatten()).collect()
     }
 }
 

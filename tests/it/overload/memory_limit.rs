@@ -1,5 +1,6 @@
 //! Nodes on disk under a memory limit.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use aspen_model::messages::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -146,9 +147,18 @@ async fn smallest_node_refuses_what_it_cannot_hold_and_keeps_what_it_has() {
     let grant = async |id| {
         client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &LeaseGrantRequest { id, ttl: 3_600 }).await
     };
-    for ids in Vec::from_iter(1..=max_count).chunks(200) {
-        futures::future::try_join_all(ids.iter().map(|id| grant(*id))).await.unwrap();
-    }
+    let grant_all = async |ids: RangeInclusive<i64>| {
+        for ids in Vec::from_iter(ids).chunks(200) {
+            futures::future::try_join_all(ids.iter().map(|id| grant(*id))).await.unwrap();
+        }
+    };
+    let (warning_count, warns) =
+        (max_count * 4 / 5 + 1, || node.get("/doctor").body.contains("leases_run_out"));
+    grant_all(1..=warning_count - 2).await;
+    assert!(!warns());
+    grant_all(warning_count - 1..=warning_count).await;
+    wait_until("the doctor warns", warns);
+    grant_all(warning_count + 1..=max_count).await;
     assert_eq!(node.post("/leases", &json!({"ttl_s": 60})).json()["error"]["code"], "too_many_leases");
     node.post("/v3/lease/revoke", &json!({"ID": 1})).ok();
     grant(1).await.unwrap();
