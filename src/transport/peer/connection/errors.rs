@@ -203,10 +203,10 @@ impl LinkError {
         matches!(self, Self::Refused(..) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
 
-    /// Whether the dialed node refused because it does not know this node. That is normal for a moment after
-    /// a join.
-    fn is_unrecognized(&self) -> bool {
-        matches!(self, Self::Refused(_, RefusalCause::UnknownKey) | Self::Rejected { .. })
+    /// Whether the dialed node does not know this node, or has no ID itself. The first is normal for a moment
+    /// after a join, and the second while a cluster is bootstrapped.
+    fn is_usual_at_first(&self) -> bool {
+        matches!(self, Self::Refused(_, RefusalCause::UnknownKey) | Self::Rejected { .. } | Self::Waiting(_))
     }
 
     fn kind(&self) -> FailureKind {
@@ -241,8 +241,8 @@ pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
 
 impl Failures {
     /// Records the result of a dial to `target`. `failure` is `None` on success, which clears the node's
-    /// entry. Logs a warning for each new kind of failure. If `target` rejects this node as unknown, the
-    /// warning is delayed by `REJECTION_LOGGED_AFTER_MS`.
+    /// entry. Logs a warning for each new kind of failure. If `target` rejects this node as unknown, or waits
+    /// for an ID, the warning is delayed by `REJECTION_LOGGED_AFTER_MS`.
     pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
         let mut failures = lock(&self.0);
         let before = failures.remove(&target);
@@ -267,7 +267,7 @@ impl Failures {
             }
         }
         let delay = Duration::from_millis(REJECTION_LOGGED_AFTER_MS);
-        let is_due = !error.is_unrecognized() || since.elapsed() >= delay;
+        let is_due = !error.is_usual_at_first() || since.elapsed() >= delay;
         if is_due && logged.insert(kind) {
             match kind {
                 FailureKind::NotFound | FailureKind::OtherKey => {
