@@ -10,6 +10,7 @@ use std::time::Duration;
 use aspen_access::declared::Declared;
 use aspen_model::NodeState;
 use aspen_raft::ticks;
+use aspen_service::replica::standing::Standing;
 use tokio::sync::watch;
 
 use crate::{ApiState, Shared};
@@ -81,10 +82,15 @@ impl Shared {
 }
 
 impl ApiState {
-    /// Whether this node is ready for clients. `state` must be `Serving`, and the node must not be waiting to
-    /// become a voter, or for the setting `auth_enabled` to take effect.
-    pub(crate) fn is_ready(&self, state: NodeState) -> bool {
-        state == NodeState::Serving && !self.cluster.awaits_vote() && !self.access.awaits_auth()
+    /// Whether this node is healthy: `state` is `Serving`, and so is its standing.
+    pub fn is_healthy(&self, state: NodeState) -> bool {
+        state == NodeState::Serving && self.standing() == Standing::Serving
+    }
+
+    /// Whether this node is ready for clients. It must be healthy, and must not be waiting to become a voter,
+    /// or for the setting `auth_enabled` to take effect.
+    pub fn is_ready(&self, state: NodeState) -> bool {
+        self.is_healthy(state) && !self.cluster.awaits_vote() && !self.access.awaits_auth()
     }
 }
 
@@ -96,7 +102,11 @@ impl Conditions {
         Self {
             auth_revision: replica.map_or(0, |replica| replica.reader().auth_mark().revision),
             leaderless_count: if has_leader { 0 } else { self.leaderless_count + 1 },
-            stuck_count: if has_leader && state == NodeState::Serving { 0 } else { self.stuck_count + 1 },
+            stuck_count: if has_leader && state == NodeState::Serving && api.standing().answers_all() {
+                0
+            } else {
+                self.stuck_count + 1
+            },
             is_ready: api.is_ready(state),
         }
     }

@@ -21,6 +21,7 @@
 mod admission;
 mod auth;
 mod authors;
+mod call_kind;
 pub mod client_url;
 mod client_urls;
 mod conditions;
@@ -32,6 +33,7 @@ mod etcd;
 mod fakes;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
+mod gate;
 mod http;
 mod idling;
 pub mod metrics;
@@ -352,9 +354,11 @@ impl Api {
     /// Runs the handler of a request. etcd's methods are looked up in a table and bypass axum's router, which
     /// allocates 17 times for each request.
     async fn dispatch(self, connection: Arc<Connection>, mut request: Request) -> Response {
-        let sender = Credentials::of(&request, connection, &self.shared.api);
+        let mut sender = Credentials::of(&request, connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
+                sender.way = route.way(request.headers());
+                sender.needs = route.needs();
                 let serve = |request| route.serve(Node(self.shared.clone()), &sender, request);
                 let call = route.metrics.begin(sender.trace.began);
                 let (response, elapsed) =

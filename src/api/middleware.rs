@@ -29,7 +29,9 @@ use super::error::{ApiError, InternalCause};
 use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::{Audience, MONITORING_PATHS, Policy};
+use crate::call_kind::Way;
 use crate::idling::may_idle;
+use crate::refusal::{self, Refusal};
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
@@ -82,6 +84,14 @@ pub(crate) async fn layer(
     enter(shared, route, kind, sender, request, handler).await.0
 }
 
+/// Why a request does not reach its handler.
+enum Unadmitted {
+    /// The node's standing refuses it, whoever has sent it.
+    Standing(Refusal),
+    /// Its sender may not access this node.
+    Sender(ApiError),
+}
+
 /// Checks that the sender may access this node, runs `handler`, and logs and counts the response. Returns the
 /// response, and the time since the request arrived.
 pub(crate) async fn enter<F: Future<Output = Response>>(
@@ -103,8 +113,18 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
         let of_login = is_of_etcd.then(|| refused_login::response(&error, sender, is_grpc));
         of_login.flatten().unwrap_or_else(|| error.into_response_as(is_grpc))
     };
-    let admitted = admit(shared, route, kind, &head, sender).await;
+    let is_gated = sender.way != Way::Own && kind != Kind::Probes && !shared.api.standing().answers_all();
+    let passed = if is_gated { Box::pin(shared.pass_unread(sender)).await } else { Ok(()) };
+    let admitted = match passed {
+        Ok(()) => admit(shared, route, kind, &head, sender).await.map_err(Unadmitted::Sender),
+        Err(refusal) => Err(Unadmitted::Standing(refusal)),
+    };
     let mut response = match admitted {
+        Err(Unadmitted::Standing(refusal)) if sender.way.is_grpc() => refusal::refused(refusal),
+        Err(Unadmitted::Standing(refusal)) => {
+            Box::pin(body::drain_refused(Request::from_parts(head, body))).await;
+            refusal::refused_as_json(refusal)
+        }
         Ok(()) => {
             // Mark the connection as authenticated, unless the request is a probe or a login. Anyone may send
             // those.
@@ -124,16 +144,20 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             }
             response
         }
-        Err(ApiError::Kv(KvError::Auth(AuthError::BadToken))) if kind == Kind::Watches => {
+        Err(Unadmitted::Sender(ApiError::Kv(KvError::Auth(AuthError::BadToken))))
+            if kind == Kind::Watches =>
+        {
             head.extensions.insert(EndedLogin);
             handler(Request::from_parts(head, body)).await
         }
-        Err(ApiError::Kv(error)) if is_of_etcd && !is_grpc && error != AuthError::NotAdmitted.into() => {
-            crate::refusal::refused_as_json(error.into())
+        Err(Unadmitted::Sender(ApiError::Kv(error)))
+            if is_of_etcd && !is_grpc && error != AuthError::NotAdmitted.into() =>
+        {
+            refusal::refused_as_json(error.into())
         }
-        Err(refused) => refuse(refused),
+        Err(Unadmitted::Sender(refused)) => refuse(refused),
     };
-    let status = crate::refusal::counted_status(&response).as_u16();
+    let status = refusal::counted_status(&response).as_u16();
     let elapsed = sender.trace.began.elapsed();
     pending.note_response(status, elapsed, &mut response);
     if let (Some(route), Channel::Tunnel { .. }) = (route, &sender.connection.channel) {

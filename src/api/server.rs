@@ -382,8 +382,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
     let read = Cursor::new(first).chain(read);
     let of_connection = known.clone();
-    // Cancelling this token closes the connection gracefully, as a shutdown of the node does.
-    let ending = shutdown.child_token();
+    let ending = known.ending.get_or_init(|| shutdown.child_token()).clone();
     let limit = Arc::new(ResponseLimit {
         connection: known.clone(),
         is_http2,

@@ -54,7 +54,8 @@ pub(super) async fn status(
             terminal.line(&format!("node {}: {remarks}", status.node_id))?;
         }
     }
-    Ok(exit_for_state(status))
+    // A node in a separate cluster is in the state `serving`, but is not healthy.
+    Ok(if status.explain().kept_out_by.is_some() { Exit::Unavailable } else { exit_for_state(status) })
 }
 
 fn exit_for_state(status: &ClusterStatus) -> Exit {

@@ -40,6 +40,7 @@ pub use self::action::{Action, Admission, Event, Level, Record, Secret, Ticket};
 pub use self::applicant::obstacle;
 pub use self::facts::{Directory, Examination, Keys, Marker, Markers, Observation, Settings};
 pub use self::failure::{Failure, JoinError};
+pub use self::name_watch::SEPARATE_CLUSTER;
 use self::newcomer::Newcomer;
 pub use self::newcomer::ticket_of;
 pub use self::probe::{Found, OTHERS_TIMEOUT, Probe};

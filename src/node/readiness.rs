@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aspen_api::ApiState;
-use aspen_model::{NodeState, RangeRequest};
+use aspen_model::RangeRequest;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
@@ -97,7 +97,7 @@ impl Readiness {
             return Err(systemd::last_status().unwrap_or_else(|| "it is starting".to_owned()));
         };
         let status = api.cluster.status();
-        if status.state != NodeState::Serving || api.cluster.awaits_vote() {
+        if !api.is_healthy(status.state) || api.cluster.awaits_vote() {
             return Err(status.base.detail);
         }
         if api.access.awaits_users() || api.access.awaits_auth() {

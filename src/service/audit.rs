@@ -151,11 +151,11 @@ impl AuditLog {
 
     /// Returns the time of the last stored backup according to the audit log. Returns 0 if there is none, or
     /// none since the last `aspen-node recover`. Returns `None` if the state is unreadable, or if this node
-    /// is still replaying its log.
+    /// has not caught up since its start.
     ///
     /// The result is cached, so that the next call reads only the audit records from that time on.
     pub async fn last_backup_ms(&self) -> Option<u64> {
-        if !self.replica.is_recovered() {
+        if !self.replica.has_caught_up() {
             return None;
         }
         let until_ms = self.replica.reader().clock().now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);

@@ -16,7 +16,6 @@ use aspen_model::{
     Staleness, TxnRequest, WriteReply, limits,
 };
 use aspen_raft::backend::{BackupStream, KeyValueStore};
-use aspen_raft::consensus::observe;
 use aspen_raft::forward::read_messages::SentQuery;
 use aspen_store::copies::etcd_snapshot::Export;
 use aspen_store::mvcc::logged::LoggedRequest;
@@ -27,7 +26,6 @@ use tokio::time::Instant;
 
 use crate::maintenance::backup::Backups;
 use crate::maintenance::compactor;
-use crate::members::status;
 use crate::read::answer::{Answer, Effect, Steps};
 use crate::read::reply_memory::ReplyMemory;
 use crate::read::via_leader::{LeaderReads, LeaderResult, first_of};
@@ -239,8 +237,9 @@ impl KvService {
         until: Instant,
     ) -> Result<Option<Answer>, KvError> {
         if is_serializable {
-            self.ensure_readable()?;
-            self.ensure_caught_up_since_start().await?;
+            if !self.replica.standing().answers_all() {
+                Box::pin(self.ensure_readable()).await?;
+            }
             // This node may already have given a client a reply from the leader, with a revision that this
             // node has not applied yet. If so, wait until that revision is applied or the leader answers the
             // read, so that the client never sees revisions go backwards. A node that is cut off from the
@@ -284,45 +283,16 @@ impl KvService {
         query.is_answered_by(&answer.response).then_some(Ok(answer))
     }
 
-    /// Refuses a read of this node's own state if the node is not a member or is still recovering. Unless the
-    /// cluster is new, it also refuses the read if the node has applied nothing yet.
-    fn ensure_readable(&self) -> Result<(), KvError> {
-        if !observe::with_metrics(&self.replica.raft, observe::is_initialized) {
-            return Err(KvError::NotInitialized);
-        }
+    /// Refuses a read of this node's own state, unless the node is a member that has caught up since its
+    /// start. Its state could otherwise be older than a revision that it returned before a restart, or before
+    /// it lost its data. A node that has not caught up gets `RESTART_LEADER_WAIT_MS` to do so.
+    async fn ensure_readable(&self) -> Result<(), KvError> {
         self.replica.ensure_member()?;
-        if !self.replica.is_recovered() {
-            return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
-        }
-        // A node that has applied nothing may answer only if the cluster is new. A membership with a log
-        // index above 0 shows that the cluster is not new. The state can still be empty then, because Raft
-        // adopts a snapshot's membership before the snapshot is installed.
-        let has_history = |metrics: &observe::Metrics| {
-            metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
-                // Indexes 0 and 1 hold no keys: they are a new cluster's membership and its first leader's
-                // empty entry.
-                || metrics.last_log_index > Some(1)
-        };
-        if self.replica.reader.applied_index().is_none()
-            && observe::with_metrics(&self.replica.raft, has_history)
-        {
-            return Err(KvError::Recovering);
-        }
-        Ok(())
-    }
-
-    /// Keeps stale reads from going backwards after a restart. The restarted node's state may be older than a
-    /// revision that it returned before. So this waits up to `RESTART_LEADER_WAIT_MS` for the state to catch
-    /// up, and otherwise refuses the read.
-    async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
-        if self.state.lag.has_caught_up_since_start() {
+        let until = Instant::now() + Duration::from_millis(RESTART_LEADER_WAIT_MS);
+        if self.replica.has_caught_up() || self.state.await_unless_lagging(until).await == Ok(true) {
             return Ok(());
         }
-        let until = Instant::now() + Duration::from_millis(RESTART_LEADER_WAIT_MS);
-        match Box::pin(self.state.await_unless_lagging(until)).await {
-            Ok(true) => Ok(()),
-            Ok(false) | Err(_) => Err(self.replica.with_own_cause(status::not_recovered(&self.replica))),
-        }
+        Err(self.replica.refusal())
     }
 
     /// Like [`Self::answer`], for a query that may have very many operations, and so must not be cloned.

@@ -72,7 +72,7 @@ pub(super) async fn learn_idle_times(router: Weak<Router>) {
         let replica = &router.replica;
         let Replica { reader, timings, .. } = &**replica;
         let asks = reader.leases().lacks_idle_times()
-            && replica.is_recovered()
+            && replica.has_caught_up()
             && replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::THIRD);
         if asks
             && let Ok(ForwardReply::IdleLeases(idle)) =

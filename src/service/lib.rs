@@ -70,6 +70,7 @@ use self::read::reply_memory::ReplyMemory;
 use self::read::via_leader::LeaderReads;
 use self::replica::Replica;
 use self::replica::reports::Reports;
+use self::replica::standing;
 use self::routing::distant_writes::DistantWrites;
 use self::routing::replicated_state::ReplicatedState;
 use self::routing::router::Router;
@@ -176,7 +177,7 @@ impl Services {
             compresses_values,
             disk_reports: DiskReports::default(),
             started_at: std::time::Instant::now(),
-            recovered: AtomicBool::new(false),
+            standing: standing::Tracker::new(),
             removed: AtomicBool::new(false),
             is_told_removed: AtomicBool::new(false),
             declarations: Default::default(),
@@ -189,6 +190,7 @@ impl Services {
         });
         let alarm = &replica.consensus.alarm;
         alarm.spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
+        alarm.spawn(standing::keep_renewing(Arc::downgrade(&replica)));
         let transfer = LeaderTransfer { replica: replica.clone() };
         let leader = Arc::new(Leader::start(replica.clone(), read_quorum, &memory));
         let lease_keeper = Arc::new(LeaseKeeper::start(leader.clone()));

@@ -5,6 +5,7 @@ pub mod chain_progress;
 pub mod declarations;
 pub mod own_findings;
 pub mod reports;
+pub mod standing;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,6 @@ use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
 use aspen_store::state::disk_space::NoSpace;
 use aspen_store::types::Vote;
-use futures::future::BoxFuture;
 
 use self::chain_progress::ChainProgress;
 use self::declarations::Declarations;
@@ -58,9 +58,7 @@ pub struct Replica {
     /// What other members have reported about their disks while this node led.
     pub(super) disk_reports: DiskReports,
     pub(super) started_at: std::time::Instant,
-    /// Set once the state has caught up after startup, so that it includes every entry that this node had
-    /// applied before it stopped.
-    pub(super) recovered: AtomicBool,
+    pub(super) standing: standing::Tracker,
     /// Set while this node counts as removed, because other members reject it or it has recorded its removal
     /// on disk.
     pub(super) removed: AtomicBool,
@@ -95,34 +93,6 @@ impl aspen_raft::guard::Report for Replica {
 }
 
 impl Replica {
-    /// Waits, without a timeout, until the state includes every entry that this node had applied before it
-    /// last stopped. It then marks the node as recovered. Local reads are refused until then.
-    pub fn recover(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let raft = &self.raft;
-            let last_at_start = observe::metrics(raft).last_log_index;
-            let wait = raft.wait(None);
-            let caught_up = wait.metrics(
-                |metrics| {
-                    // Wait for the last entry that was in the log at startup, or for the log's current end if
-                    // that is earlier. The log can get shorter, because entries that the leader lacks are
-                    // truncated.
-                    let target = last_at_start.min(metrics.last_log_index);
-                    metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
-                        && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
-                },
-                "the state catches up with the log",
-            );
-            if caught_up.await.is_ok() {
-                self.recovered.store(true, Ordering::Release);
-            }
-        })
-    }
-
-    pub(crate) fn is_recovered(&self) -> bool {
-        self.recovered.load(Ordering::Acquire)
-    }
-
     pub(crate) fn route(&self) -> Route {
         // A node that was excluded from the cluster, because its disk was rolled back or its log has
         // diverged, must not act as the leader. Raft's metrics may still show it as the leader if it is the

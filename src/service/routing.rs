@@ -4,7 +4,6 @@
 pub mod abandoned;
 pub(crate) mod distant_writes;
 pub(crate) mod lag;
-pub mod leader_contact;
 pub(crate) mod poll_pace;
 pub mod replicated_state;
 pub(crate) mod router;

@@ -6,3 +6,4 @@ mod cut_off;
 mod failover;
 pub mod lagging_member;
 mod mirror;
+mod standing;

@@ -11,6 +11,7 @@ mod readiness;
 mod recover;
 mod removal;
 mod rollback;
+mod separate;
 mod small_disk;
 mod static_start;
 mod transfer;

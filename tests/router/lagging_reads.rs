@@ -7,6 +7,7 @@ use aspen_model::{KeyRange, KvError, RangeRequest, RangeResponse, Request, Revis
 use aspen_raft::backend::KeyValueStore;
 use aspen_service::Services;
 use aspen_service::read::answer::Answer;
+use aspen_service::replica::standing::Standing;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use crate::support::by_hand::{append, blanks, fake_id, membership_entry};
 use crate::support::faults::{Failure, Fate, Gate};
 use crate::support::rpc::RpcKind;
 use crate::support::storage::Storage;
-use crate::support::{AspenRouter, PATIENCE};
+use crate::support::AspenRouter;
 
 in_memory!(
     lagging_member_gives_the_answers_of_the_leader,
@@ -25,7 +26,7 @@ in_memory!(
     stale_read_does_not_go_back_while_there_is_a_leader,
     stale_read_asks_the_leader_again_and_fails_rather_than_going_back,
     stale_read_does_not_go_back_during_an_election,
-    new_member_serves_no_stale_read_before_its_first_state,
+    new_member_serves_no_stale_read_of_a_part_of_the_log,
     late_initial_member_serves_no_stale_read_before_its_first_state,
     read_waits_for_the_log_if_the_leader_does_not_serve_it,
     deposed_leader_answers_no_read_of_a_lagging_member,
@@ -167,7 +168,7 @@ async fn stale_read_does_not_go_back_after_a_restart(storage: Storage) {
     drop(member);
     router.restart(3).await;
     let member = router.serve(3).await;
-    tokio::time::timeout(PATIENCE, member.replica.recover()).await.unwrap();
+    router.eventually("it has a leader", |_| member.replica.standing() == Standing::CatchingUp).await;
     let refused = value(&member, true).await.unwrap_err();
     assert!(matches!(refused, KvError::Recovering | KvError::NoQuorum { .. }), "{refused}");
 
@@ -202,7 +203,7 @@ async fn age_covers_what_a_follower_applied_before_the_leader(storage: Storage) 
     }
 }
 
-async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage) {
+async fn new_member_serves_no_stale_read_of_a_part_of_the_log(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
     let member = router.serve(1).await;
@@ -218,7 +219,7 @@ async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage
 
     router.raft(1).append_entries(append(Some(last), Vec::new(), Some(last))).await.unwrap().unwrap();
     router.await_applied(&[1], last.index).await;
-    assert!(read().await.unwrap().range.kvs.is_empty());
+    assert!(read().await.is_err(), "no leader has confirmed that these are all entries");
 }
 
 async fn late_initial_member_serves_no_stale_read_before_its_first_state(storage: Storage) {

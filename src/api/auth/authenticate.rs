@@ -11,6 +11,7 @@ use data_encoding::BASE64;
 
 use super::policy::MONITORING_PATHS;
 use super::user_token::{self, Login};
+use crate::call_kind::{Need, Way};
 use crate::deadline::Deadline;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
@@ -38,9 +39,10 @@ pub(crate) struct Credentials {
     /// The client's own timeout for the request. It is read from the headers only for methods that need no
     /// credentials, such as logins.
     pub(crate) timeout: Option<Duration>,
-    /// Whether the client repeats a refused call on another member, as etcd's gRPC clients do. Like
-    /// `timeout`, it is set only for methods that need no credentials.
-    pub(crate) can_go_elsewhere: bool,
+    /// The API that the request uses, which decides how the node sends its client to another member.
+    pub(crate) way: Way,
+    /// The least and the most that a call of this etcd method needs. Only its message can tell which applies.
+    pub(crate) needs: [Need; 2],
 }
 
 /// The token of one request.
@@ -88,7 +90,8 @@ impl Credentials {
             proxy,
             needs_leader,
             timeout: None,
-            can_go_elsewhere: false,
+            way: Way::Own,
+            needs: [Need::Nothing; 2],
         }
     }
 

@@ -3,6 +3,7 @@
 
 use aspen_access::looks_like_client_token;
 use aspen_model::KvError;
+use aspen_service::replica::standing::Standing;
 use tokio::time::Instant;
 
 use super::authenticate::{Caller, Who};
@@ -17,7 +18,7 @@ impl Shared {
         let began = Instant::now();
         tokio::select! {
             biased;
-            () = service.state.leader_contact.await_cut_off() => Err(KvError::NoQuorum {
+            _ = service.replica.await_standing(Standing::is_cut_off) => Err(KvError::NoQuorum {
                 waited_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
                 reason: "only a leader can say whether these credentials are new or wrong".to_owned(),
             }),

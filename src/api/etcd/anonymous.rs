@@ -6,10 +6,11 @@
 //! - Each connection has its own concurrency slots for these calls. So a flood of calls on other connections
 //!   cannot cause its calls to be refused.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use aspen_model::limits::HTTP_HEADER_TIMEOUT_MS;
+use aspen_store::mutex::lock_anyway;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
@@ -22,14 +23,16 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Credentials, Node, calls, cut_off, gateway};
+use super::{Credentials, Node, calls, gateway, needs};
 use crate::admission::body::{drain_refused, read_more};
 use crate::admission::open::Priority;
 use crate::admission::output::held;
 use crate::admission::sending::Streamed;
+use crate::call_kind::Need;
 use crate::error::ApiError;
+use crate::gate::Verdict;
 use crate::middleware::Kind;
-use crate::refusal::{refused, refused_as_json};
+use crate::refusal::{Refusal, refused, refused_as_json};
 use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
 /// Maximum length of a request without credentials. It fits a login with a name and a password of a kilobyte,
@@ -44,7 +47,6 @@ pub(super) async fn grpc(
 ) -> Response {
     let mut sender = sender.clone();
     sender.timeout = grpc_timeout(request.headers());
-    sender.can_go_elsewhere = true;
     let answered = async {
         let (slot, framed) = receive(&node, method.kind, &sender, request).await?;
         let message = unframe(&node, framed, ANONYMOUS_MAX_BYTES).await?;
@@ -61,11 +63,8 @@ pub(super) async fn grpc(
             });
             return Ok(responses.boxed());
         }
-        if node.is_cut_off() {
-            cut_off::admit(&node, method, &sender, message.clone()).await?;
-        }
         let answered = if method.kind == Kind::LogsIn {
-            cut_off::log_in(&node, method, &sender, message).await?
+            log_in(&node, method, &sender, message).await?
         } else {
             calls::call(&node, method, &sender, message).await?
         };
@@ -153,4 +152,29 @@ fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
         _ => return None,
     };
     unit.checked_mul(str::from_utf8(count).ok()?.parse().ok()?)
+}
+
+/// Runs a login over gRPC. If only a leader could say that it is wrong, it counts as a call that needs one,
+/// because the majority may have changed the password. The connection remembers that login, so that the
+/// client's 100 attempts cost only one hash. Any other guess still costs a complete hash.
+async fn log_in(
+    node: &Node,
+    method: &Arc<Method>,
+    sender: &Credentials,
+    message: Bytes,
+) -> Result<Answered, Refusal> {
+    static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+    let mac = blake3::keyed_hash(&KEY, &message);
+    let failed_login = &sender.connection.failed_login;
+    let is_repeated = *lock_anyway(failed_login) == Some(mac);
+    if is_repeated {
+        node.pass(sender, Need::Leader).await?;
+    }
+    let outcome = calls::call(node, method, sender, message).await;
+    let is_in_doubt = outcome.as_ref().is_err_and(needs::lacks_cluster);
+    *lock_anyway(failed_login) = is_in_doubt.then_some(mac);
+    match (sender.verdict(node.api.standing(), Need::Leader), outcome) {
+        (Verdict::Refuse(_, reply), Err(_)) if is_in_doubt => Err(node.refusal(reply)),
+        (_, outcome) => outcome,
+    }
 }

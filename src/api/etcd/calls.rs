@@ -14,7 +14,7 @@ use aspen_model::{KvError, ReplyShare};
 use bytes::Bytes;
 
 use super::method::{Answered, Handler, Method, run};
-use super::{Credentials, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS, Node};
+use super::{Credentials, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS, Node, needs};
 use crate::admission::elements::{self, IN_TASK_MAX_FIELDS};
 use crate::refusal::Refusal;
 
@@ -27,6 +27,9 @@ pub(super) async fn call(
 ) -> Result<Answered, Refusal> {
     sender.trace.note_request_bytes(message.len());
     method.received_bytes.increment(message.len() as u64);
+    if !node.api.standing().answers_all() {
+        Box::pin(needs::pass(node, method, sender, message.clone())).await?;
+    }
     if let Some(elements) = method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
         return call_counted(node, method, sender, message, elements).await;
     }
@@ -63,7 +66,11 @@ async fn call_counted(
     let mut answered = loop {
         match run(node, sender, message.clone(), call).await {
             Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
-            answer => break answer.inspect_err(|refusal| sender.trace.note_refusal(refusal))?,
+            Ok(answered) => break answered,
+            Err(refusal) => {
+                sender.trace.note_refusal(&refusal);
+                return Err(needs::reconsider(node, method, sender, refusal));
+            }
         }
         tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
         waited_ms += LEADER_POLL_INTERVAL_MS;

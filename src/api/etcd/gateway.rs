@@ -18,8 +18,9 @@ use serde_json::json;
 use tonic::Status;
 
 use super::framing::Messages;
-use super::method::{Answered, Handler, Method, begin};
+use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
+use super::streams::begin;
 use super::{Credentials, Node, calls, json, long_reply};
 use crate::admission::body::{RawBody, parse_json};
 use crate::admission::input::BodyBudget;
@@ -108,7 +109,7 @@ pub(super) async fn answer(
                     Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });
             let memory = node.replies.spare.clone();
-            let begun = begin(node, sender, requests.boxed(), call).await;
+            let begun = begin(node, &method, sender, requests.boxed(), call).await;
             Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method, memory)
                 .await)
         }

@@ -20,9 +20,10 @@ use tonic::Status;
 
 use super::framing::{framed_bytes, framed_max_bytes, unframe};
 use super::long_reply::{self, Chunks};
-use super::method::{Answered, Method, Streaming, begin};
+use super::method::{Answered, Method, Streaming};
 use super::outgoing::{grpc_response, trailers};
-use super::{Credentials, Node, calls, cut_off, messages_in};
+use super::streams::begin;
+use super::{Credentials, Node, calls, messages_in};
 use crate::admission::body::RawBody;
 use crate::admission::output;
 use crate::admission::sending::Streamed;
@@ -49,9 +50,6 @@ pub(super) async fn unary(
         let _waiting = (method.kind == Kind::Waits)
             .then(|| held.leave_queue(&node, sender, message.len()))
             .transpose()?;
-        if node.is_cut_off() {
-            cut_off::admit(&node, method, sender, message.clone()).boxed().await?;
-        }
         calls::call(&node, method, sender, message).await
     };
     let (body, share) = match answered.await {
@@ -107,19 +105,13 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    let is_snapshot = method.response.ends_with("SnapshotResponse");
-    // A snapshot that has begun needs no leader any more, and a watch checks for a leader between its
-    // responses.
-    let ends_when_cut_off = sender.needs_leader && !is_snapshot && method.kind != Kind::Watches;
     // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not
     // set it on a snapshot stream, which holds none of that memory and has its own timeout.
-    let streamed = (!is_snapshot).then_some(Extension(Streamed::Messages));
+    let streamed = (!method.is_snapshot()).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(node.clone(), sender.clone(), request.into_body());
-    let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();
-    let beginning = begin(node.clone(), sender, requests, call).boxed();
-    let begun =
-        if ends_when_cut_off { cut_off::while_in_contact(&node, beginning).await } else { beginning.await };
-    match begun {
+    let checked = method.clone();
+    let requests = requests.map(move |message| calls::check_stream_message(&checked, message?)).boxed();
+    match begin(node.clone(), &method, sender, requests, call).boxed().await {
         Ok(responses) => (streamed, grpc_response(&node, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }

@@ -99,9 +99,9 @@ async fn check(node: &Node, caller: &Caller, login: &AuthenticateRequest) -> Res
 }
 
 /// Fetches the leader's users and clients. A member that is cut off holds a login on the JSON gateway, but
-/// fails one over gRPC at once, so that [`super::cut_off`] can send its client elsewhere.
+/// fails one over gRPC at once, so that [`super::anonymous`] can send its client elsewhere.
 async fn refresh(node: &Node, caller: &Caller) -> Result<(), Refusal> {
-    if caller.credentials().can_go_elsewhere || node.api.service.is_none() {
+    if caller.credentials().way.is_grpc() || node.api.service.is_none() {
         Ok(node.refresh_unless_cut_off().await?)
     } else {
         node.refresh_auth().await

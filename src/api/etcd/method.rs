@@ -7,17 +7,14 @@
 use aspen_model::{ReplyShare, response_op};
 use aspen_service::read::answer::Answer;
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Node};
 use crate::admission::elements::Shape;
-use crate::admission::new_streams::NEW_STREAM_WAIT_MS;
-use crate::admission::open::STREAM_BYTES;
 use crate::middleware::Kind;
-use crate::middleware::stream_end::until;
 use crate::refusal::Refusal;
 
 /// Maximum number of attempts at a request. It is retried if users, roles or clients change while it runs.
@@ -82,8 +79,15 @@ impl Method {
     /// code becomes `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would not tell the client that nothing was
     /// written. Other refusals are returned unchanged.
     pub(super) fn refusal(&self, refusal: Refusal) -> Refusal {
-        let may_write = matches!(self.handler, Handler::Unary(_)) && !READS.contains(&self.request.as_str());
-        if may_write { refusal.of_write() } else { refusal }
+        if self.may_write() { refusal.of_write() } else { refusal }
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        matches!(self.handler, Handler::Unary(_)) && !READS.contains(&self.request.as_str())
+    }
+
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.response.ends_with("SnapshotResponse")
     }
 }
 
@@ -123,24 +127,4 @@ where
         }
         node.refresh_auth().boxed().await?;
     }
-}
-
-/// Starts a streaming call, and reserves `STREAM_BYTES` of memory until its responses end or are dropped.
-pub(super) async fn begin(
-    node: Node,
-    sender: &Credentials,
-    requests: Messages<Bytes>,
-    call: &Streaming,
-) -> Result<Messages<Outgoing>, Refusal> {
-    let place = node.await_stream_charge(&sender.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
-    let caller = node.caller_with_leader(sender).await?;
-    let end = node.end_of_stream(sender).map(move |error| {
-        drop(place);
-        error.into()
-    });
-    let (trace, of_requests) = (sender.trace.clone(), sender.trace.clone());
-    trace.note_stream();
-    let requests = requests.inspect_ok(move |message| of_requests.count_message(message.len())).boxed();
-    let responses = call(node, caller, requests).await.inspect_err(|refusal| trace.note_refusal(refusal))?;
-    Ok(until(responses, end).inspect_err(move |refusal| trace.count_denial(refusal)).boxed())
 }

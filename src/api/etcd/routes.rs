@@ -6,6 +6,7 @@ use std::sync::Arc;
 use aspen_model::{KvError, ReplyShare, limits};
 use aspen_store::runtime::boxed_in_place;
 use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -20,6 +21,7 @@ use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Node, anonymous, ended_login, gateway, grpc};
 use crate::admission::elements::Shape;
 use crate::admission::open::Priority;
+use crate::call_kind::{Need, Way};
 use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::{EndedLogin, Kind};
 use crate::refusal::Refusal;
@@ -39,6 +41,7 @@ impl<M: Message + Name + Default + Send + 'static> EtcdMessage for M {}
 pub(crate) struct Route {
     method: Arc<Method>,
     encoding: Encoding,
+    needs: [Need; 2],
     pub(crate) metrics: Arc<MethodMetrics>,
 }
 
@@ -51,6 +54,19 @@ enum Encoding {
 impl Route {
     pub(crate) fn kind(&self) -> Kind {
         self.method.kind
+    }
+
+    pub(crate) fn needs(&self) -> [Need; 2] {
+        self.needs
+    }
+
+    pub(crate) fn way(&self, headers: &HeaderMap) -> Way {
+        static OF_GO_CLIENT: HeaderName = HeaderName::from_static("client-api-version");
+        match self.encoding {
+            Encoding::Grpc if headers.contains_key(&OF_GO_CLIENT) => Way::Go,
+            Encoding::Grpc => Way::Grpc,
+            Encoding::Json => Way::Gateway,
+        }
     }
 
     /// Chooses the gRPC code for a request that was refused for lack of memory: `RESOURCE_EXHAUSTED` if this
@@ -194,7 +210,12 @@ impl Methods {
     fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
         let method = Arc::new(guarded(name, method));
         let metrics = MethodMetrics::register(name);
-        let route = |encoding| Route { method: method.clone(), encoding, metrics: metrics.clone() };
+        let route = |encoding| Route {
+            method: method.clone(),
+            encoding,
+            needs: method.needs(),
+            metrics: metrics.clone(),
+        };
         for path in paths.iter().flat_map(|path| [format!("/v3/{path}"), format!("/v3beta/{path}")]) {
             self.0.insert(path, route(Encoding::Json));
         }

@@ -5,7 +5,7 @@
 //! its descriptor.
 
 use aspen_model::messages::etcdserverpb::StatusRequest;
-use aspen_model::{NodeState, ResponseHeader, Role, signed};
+use aspen_model::{ResponseHeader, Role, signed};
 use aspen_service::maintenance::disk::monitor::quota_bytes;
 use prost::{Message, Name};
 
@@ -64,7 +64,7 @@ pub(super) async fn status(node: Node, _: Caller, _: StatusRequest) -> Result<St
         raft_index: status.last_log_index.unwrap_or(0),
         raft_applied_index: status.applied_index.unwrap_or(0),
         raft_term: status.term,
-        errors: if status.state == NodeState::Serving { Vec::new() } else { vec![status.detail.clone()] },
+        errors: if node.api.is_healthy(status.state) { Vec::new() } else { vec![status.detail.clone()] },
         is_learner: status.role == Role::Learner,
         storage_version: STORAGE_VERSION.to_owned(),
         db_size_quota: quota.map_or(0, signed),

@@ -12,6 +12,7 @@ use aspen_model::{
     SortTarget, TxnRequest,
 };
 use aspen_raft::backend::KeyValueStore;
+use aspen_service::replica::standing::Standing;
 use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::state::watch::{Notification, Watched};
 use bytes::Bytes;
@@ -161,7 +162,8 @@ impl Node {
     }
 
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {
-        let mut changes = self.service()?.replica.reader().watch();
+        let replica = &self.service()?.replica;
+        let mut changes = replica.reader().watch();
         let range = KeyRange::key(key);
         changes.add(
             0,
@@ -170,7 +172,11 @@ impl Node {
         );
         let stopping = &self.api.stopping;
         loop {
-            let news = stopping.run_until_cancelled(changes.next()).await;
+            let news = tokio::select! {
+                news = stopping.run_until_cancelled(changes.next()) => news,
+                // The deletion would never arrive here.
+                _ = replica.await_standing(Standing::is_outside) => return Err(replica.refusal().into()),
+            };
             match news.ok_or_else(Refusal::stopping)?? {
                 // After a compaction, the key may or may not have been deleted. Return anyway: the caller
                 // finds out when it reads the queue again.

@@ -9,6 +9,7 @@
 mod response;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::watch_create_request::FilterType;
@@ -30,7 +31,9 @@ use super::{Caller, Node};
 use crate::admission::new_streams::NEW_WATCH_WAIT_MS;
 use crate::admission::open::{Charge, Priority};
 use crate::auth::authenticate::Who;
+use crate::call_kind::Need;
 use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
+use crate::gate::Reply;
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
@@ -68,6 +71,7 @@ struct Session {
     node: Node,
     caller: Caller,
     requests: Messages<WatchRequest>,
+    has_begun: bool,
     has_half_closed: bool,
     /// While a new watch waits for memory, the open watches get their events. Later requests wait, because
     /// clients match responses to requests by their order.
@@ -108,6 +112,7 @@ pub(super) async fn watch(
         node,
         caller,
         requests,
+        has_begun: false,
         has_half_closed: false,
         deferred: None,
         watches: BTreeMap::new(),
@@ -119,6 +124,9 @@ pub(super) async fn watch(
         checks,
     };
     let responses = stream::try_unfold(session, |mut session| async move {
+        if !std::mem::replace(&mut session.has_begun, true) {
+            Box::pin(session.await_caught_up()).await?;
+        }
         Ok(session.next().await?.map(|response| (response, session)))
     });
     Ok(responses.boxed())
@@ -137,6 +145,20 @@ pub(super) fn cancel_reason(denied: Refusal) -> String {
 }
 
 impl Session {
+    /// Waits until this node may begin watches. The stream is open meanwhile, but its requests are not read.
+    async fn await_caught_up(&mut self) -> Result<(), Refusal> {
+        let node = self.node.clone();
+        let sender = self.caller.credentials().clone();
+        let mut passed = pin!(node.pass(&sender, Need::Watch));
+        loop {
+            tokio::select! {
+                biased;
+                passed = &mut passed => return passed,
+                () = self.conditions.changed() => self.check_leader()?,
+            }
+        }
+    }
+
     /// Returns the next response. Returns `None` once the client has closed its side of the stream and no
     /// watches are left.
     async fn next(&mut self) -> Result<Option<Outgoing>, Refusal> {
@@ -415,7 +437,7 @@ impl Session {
             && self.conditions.latest().leaderless_count >= LEADERLESS_MAX_COUNT
             && !self.node.service()?.replica.has_leader()
         {
-            return Err(Status::unavailable("etcdserver: no leader").into());
+            return Err(self.node.refusal(Reply::NoLeader));
         }
         Ok(())
     }

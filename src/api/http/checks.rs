@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aspen_model::{ClusterStatus, KvError, NodeState, RangeRequest, Role};
+use aspen_service::replica::standing::Standing;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -64,6 +65,9 @@ impl Check {
             (Self::LiveRead | Self::SerializableRead, Serving | NoLeader | DiskExhausted) => true,
             (Self::LinearizableRead, Serving) if shared.api.access.awaits_auth() => {
                 return Err("auth_enabled has not taken effect yet");
+            }
+            (Self::LinearizableRead, Serving) if shared.api.standing() == Standing::Separate => {
+                return Err("most hosts of initial_cluster belong to other clusters");
             }
             (Self::LinearizableRead, Serving) => false,
             (_, state) => return Err(state.as_str()),

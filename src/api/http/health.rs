@@ -23,14 +23,16 @@ pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
     "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves `/health`: a summary of the node and the cluster, with status 503 if the node cannot serve. With
-/// `serializable=true`, which etcd's liveness probes send, a node also passes while it has no leader or is
-/// recovering.
+/// `serializable=true`, which etcd's liveness probes send, a node also passes while it has no leader, catches
+/// up, or is in a separate cluster, because a restart would not help.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
     let form = HealthForm::from(&shared.api.cluster.status().base);
+    let healthy = shared.api.is_healthy(form.state);
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
-    let passes =
-        form.healthy || (is_local && matches!(form.state, NodeState::NoLeader | NodeState::Recovering));
-    (serving(passes), Json(HealthForm { health: passes.to_string(), ..form }))
+    let passes = healthy
+        || (is_local
+            && matches!(form.state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering));
+    (serving(passes), Json(HealthForm { healthy, health: passes.to_string(), ..form }))
 }
 
 /// Serves `/livez`, which succeeds as long as the process runs. With the query parameter `verbose` or

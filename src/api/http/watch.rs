@@ -24,6 +24,7 @@ use crate::Shared;
 use crate::admission::open::{Charge, Priority, STREAM_BYTES};
 use crate::admission::sending::Streamed;
 use crate::auth::authenticate::{Caller, Credentials};
+use crate::call_kind::Need;
 use crate::error::ApiError;
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
@@ -72,8 +73,9 @@ pub(crate) async fn watch(
     headers: HeaderMap,
     QueryParams(form): QueryParams<WatchForm>,
 ) -> Result<Response, ApiError> {
-    let caller = shared.caller(&sender)?;
     let range = form.range()?;
+    shared.pass(&sender, Need::Watch).await?;
+    let caller = shared.caller(&sender)?;
     shared.ensure_may_read(&caller, &range)?;
     // `Last-Event-ID` overrides the parameter `from`, because a browser that reconnects sends the original
     // URL again.

@@ -153,6 +153,9 @@ pub(crate) struct Connection {
     /// Set once the client has begun to download a backup or a snapshot on this connection. The connection
     /// then has a longer write timeout.
     pub(crate) has_backup: AtomicBool,
+    /// Cancelling this token closes the connection gracefully, as a shutdown of the node does. It is set
+    /// before the first request is served.
+    pub(super) ending: OnceLock<CancellationToken>,
 }
 
 /// The most connections that one address may have, out of `max_count`. One address may have nearly all, as a
@@ -255,6 +258,7 @@ impl Connection {
             needs_read_ahead: CancellationToken::new(),
             inflow: Arc::default(),
             has_backup: AtomicBool::default(),
+            ending: OnceLock::new(),
         }
     }
 
@@ -288,6 +292,12 @@ impl Connection {
         let mut unauthenticated = lock_anyway(&self.unauthenticated);
         let Some(slot) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
+    }
+
+    /// Makes an HTTP/2 client open a new connection for its next calls. Those in flight still get their
+    /// replies.
+    pub(crate) fn end_gracefully(&self) {
+        self.ending.get().into_iter().for_each(CancellationToken::cancel);
     }
 
     /// Marks the connection as authenticated, because one of its requests was authorized. The limits on

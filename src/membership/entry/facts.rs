@@ -142,6 +142,8 @@ pub struct Observation {
     pub application: Option<Application>,
     /// The key and the node ID of each member, according to the node's Raft log.
     pub members: BTreeMap<PublicKey, NodeId>,
+    /// The number of voters, according to the node's Raft log.
+    pub voters_count: usize,
     /// This node and the connected members, each with the addresses that it announces.
     pub connected: BTreeMap<PublicKey, Vec<SocketAddr>>,
 }

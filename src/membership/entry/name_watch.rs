@@ -27,6 +27,10 @@ use crate::lineage::findings::other_cluster_action;
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 pub(super) const NAME_MISMATCH: &str = "name_mismatch";
 
+/// The finding code for a node whose cluster is not the one that `initial_cluster` describes. Such a node is
+/// neither ready nor healthy.
+pub const SEPARATE_CLUSTER: &str = "separate_cluster";
+
 /// Pause between two polls of a host name in `initial_cluster`, while the member with that name is unknown or
 /// not connected.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -110,6 +114,7 @@ impl NameWatch {
         let mut split = Vec::new();
         let mut mismatches = Vec::new();
         let mut since = BTreeMap::new();
+        let mut unrelated = Vec::new();
         let own = node.directory.cluster_id;
         let foreign_cluster = |it: &Reached| match it {
             Reached::Other(_, Affiliation::Member { cluster_id, .. }) if Some(*cluster_id) != own => {
@@ -127,6 +132,8 @@ impl NameWatch {
                 );
                 let action = other_cluster_action(own, theirs);
                 split.push(Finding::new(Severity::Critical, LISTS_OTHER_CLUSTER, message, action));
+                // After a recovery, the old members answer for a related cluster.
+                unrelated.extend(own.is_some_and(|own| !own.is_related_to(theirs)).then_some(name.as_str()));
             }
             if let Some(message) = mismatch(node, name, reached) {
                 let began = self.mismatched_since.get(name).copied().unwrap_or(cx.now);
@@ -138,12 +145,32 @@ impl NameWatch {
             }
         }
         self.mismatched_since = since;
-        for (code, findings) in [(LISTS_OTHER_CLUSTER, split), (NAME_MISMATCH, mismatches)] {
+        let separate = Vec::from_iter(separation(node, cx.settings.names.len(), &unrelated));
+        for (code, findings) in
+            [(LISTS_OTHER_CLUSTER, split), (SEPARATE_CLUSTER, separate), (NAME_MISMATCH, mismatches)]
+        {
             if self.reported.insert(code, findings.clone()).unwrap_or_default() != findings {
                 cx.act(Action::Report(code, findings));
             }
         }
     }
+}
+
+/// Returns a finding if this node's cluster is too small to be that of its list, and most of the list runs
+/// other clusters. That happens if each host has run alone before it got the list. `unrelated` has the names
+/// that answer for those clusters.
+fn separation(node: &Observation, listed_count: usize, unrelated: &[&str]) -> Option<Finding> {
+    let majority = listed_count / 2 + 1;
+    if node.voters_count >= majority || unrelated.len() < majority {
+        return None;
+    }
+    let message = format!(
+        "node {} is not ready, because most hosts of its initial_cluster ({}) belong to other clusters than its own",
+        node.directory.node_id?,
+        unrelated.join(", ")
+    );
+    let action = "choose the one cluster whose data you keep: `aspen status` on each host shows how far its data goes. Stop the nodes of all other clusters, move their data directories aside, and start them again. They then join the one that you have kept";
+    Some(Finding::new(Severity::Critical, SEPARATE_CLUSTER, message, action))
 }
 
 /// Returns the key that is recorded for the host name `name`, if that key belongs to this node or to a

@@ -374,3 +374,45 @@ fn exchanged_names_are_adopted_and_another_lasting_mismatch_is_reported() {
     let [Action::Report(NAME_MISMATCH, findings)] = &stale[..] else { panic!("{stale:?}") };
     assert_eq!(findings[0].message, "b:1 is the name of node 2 in initial_cluster, but leads to node 3");
 }
+
+/// Whether a member with this many voters finds its cluster separate, if the names `b` and `c` answer for
+/// these clusters.
+fn is_separate(own: ClusterId, voters_count: usize, others: [Option<ClusterId>; 2]) -> bool {
+    let mut entry = machine(&NAMES);
+    let members = [(key(1), NodeId(1))].into();
+    let node = Observation {
+        directory: directory(own),
+        has_log: true,
+        members,
+        voters_count,
+        ..Observation::default()
+    };
+    let reached = |(number, cluster_id): (u8, Option<ClusterId>)| match cluster_id {
+        Some(cluster_id) => {
+            let affiliation = Affiliation::Member { cluster_id, node_id: NodeId(1), keys: Keys::new() };
+            vec![Reached::Other(peer(number).info, affiliation)]
+        }
+        None => vec![Reached::Failed("does not answer".to_owned())],
+    };
+    let answers = [vec![Reached::Own]].into_iter().chain([2, 3].into_iter().zip(others).map(reached));
+    entry.step(START, Event::Started { ticket: None, founders: None });
+    entry.step(START, Event::Observed(Box::new(node.clone())));
+    entry.step(
+        START,
+        Event::Polled(NAMES.map(String::from).into_iter().zip(answers).collect(), BTreeSet::new()),
+    );
+    let actions = entry.step(START, Event::Observed(Box::new(node)));
+    actions
+        .iter()
+        .any(|action| matches!(action, Action::Report(SEPARATE_CLUSTER, found) if !found.is_empty()))
+}
+
+#[test]
+fn a_cluster_is_separate_only_if_it_is_small_and_most_names_answer_for_unrelated_ones() {
+    let [own, other, third] = [(); 3].map(|()| ClusterId::random());
+    assert!(is_separate(own, 1, [Some(other), Some(third)]));
+    assert!(is_separate(own, 1, [Some(other), Some(other)]));
+    assert!(!is_separate(own, 2, [Some(other), Some(third)]), "it has a majority of the list");
+    assert!(!is_separate(own, 1, [Some(other), None]), "silence proves nothing");
+    assert!(!is_separate(own.successor(), 1, [Some(own), Some(own)]), "it was recovered");
+}

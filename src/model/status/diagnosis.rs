@@ -49,8 +49,14 @@ impl Finding {
     /// The codes of the findings that keep a node out of its cluster. Its status begins with the first that
     /// applies. Released nodes send these codes, so they must stay stable.
     #[doc(hidden)]
-    pub const KEPT_OUT_CODES: [&str; 5] =
-        ["cluster_replaced", "node_diverged", "too_many_rolled_back", "waits_to_join", "node_rolled_back"];
+    pub const KEPT_OUT_CODES: [&str; 6] = [
+        "cluster_replaced",
+        "node_diverged",
+        "too_many_rolled_back",
+        "waits_to_join",
+        "node_rolled_back",
+        "separate_cluster",
+    ];
 
     /// A finding with these parts.
     pub fn new(

@@ -72,7 +72,7 @@ fn storage(
     let (every_entries, every_bytes) = (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
     let scrub_interval = Duration::from_secs(config.storage_options.scrub_interval_s);
 
-    tasks.once("recovery", &services.replica, |replica| async move { replica.recover().await });
+    tasks.once("recovery", &services.state, |state| async move { state.catch_up_after_start().await });
     tasks.keep("leases", &services.lease_keeper, |keeper| async move { keeper.expire().await });
     match config.kv.history_revisions {
         Some(count) => {

@@ -47,10 +47,11 @@ pub fn observation<'a>(
             false => None,
         };
         let has_log = has_log(&replica.raft).await;
-        let (is_member, members) = observe::with_metrics(&replica.raft, |metrics| {
+        let (is_member, members, voters_count) = observe::with_metrics(&replica.raft, |metrics| {
             let members =
                 metrics.membership_config.nodes().map(|(node_id, info)| (info.public_key, *node_id));
-            (metrics.committed_membership_config.get_node(&metrics.id).is_some(), members.collect())
+            let is_member = metrics.committed_membership_config.get_node(&metrics.id).is_some();
+            (is_member, members.collect(), metrics.membership_config.voter_ids().count())
         });
         let was_member = || {
             replica
@@ -74,6 +75,7 @@ pub fn observation<'a>(
                     || replica.consensus.fresh_at(replica.reader.applied_index()).is_some()),
             application,
             members,
+            voters_count,
             connected: BTreeMap::new(),
         }
     })

@@ -8,7 +8,7 @@ use aspen_membership::lineage::testimony::Stage;
 use aspen_membership::recovery::watch::NODE_RECOVERED;
 use aspen_model::duration::human;
 use aspen_model::status::{Explanation, Finding, Status};
-use aspen_model::{ClusterStatus, DiskState, DiskStatus, KvError, Member, NodeId, NodeInfo, NodeState, Role};
+use aspen_model::{ClusterStatus, DiskState, DiskStatus, Member, NodeId, NodeInfo, NodeState, Role};
 use aspen_raft::consensus::observe::{self, Metrics, Route};
 use aspen_store::copies::snapshot::Receiving;
 use aspen_store::metadata::Metadata;
@@ -60,7 +60,7 @@ pub(super) fn status(
     // A follower with an exhausted disk accepts no log entries, so it cannot catch up to serve a linearizable
     // read. Do not report it as serving.
     if disk.state == DiskState::Exhausted
-        && state == NodeState::Serving
+        && matches!(state, NodeState::Serving | NodeState::Recovering)
         && observe::role(&metrics) != Role::Leader
     {
         state = NodeState::DiskExhausted;
@@ -222,41 +222,25 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, Explanation) {
             explanation.remarks.push("waiting for a majority of the voters to reach each other".to_owned());
             return (NodeState::NoLeader, explanation);
         }
-        Route::Local if !replica.is_recovered() => recovering(),
+        Route::Local if !replica.has_caught_up() => recovering(),
         Route::Local => {
             (NodeState::Serving, format!("node {} leads in term {}", metrics.id, metrics.current_term))
         }
         Route::Remote(leader) => {
             let (state, detail) = following(replica, metrics, leader);
-            // Choose between "no leader" and "recovering" for a node that is still replaying its log. Without
+            // Choose between "no leader" and "recovering" for a node that has not caught up. Without
             // a leader, it reports "no leader". The exception is just after startup, when the leader's first
             // message may still be on its way.
             let may_have_leader =
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
-            if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
+            if may_have_leader && !replica.has_caught_up() { recovering() } else { (state, detail) }
         }
     };
     (state, Explanation::new(summary))
 }
 
 fn recovering() -> (NodeState, String) {
-    (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
-}
-
-/// Returns the error for a local read on a node that has not caught up with its log since startup. It is
-/// `NoQuorum` if the node has no leader, and `Recovering` otherwise.
-pub(crate) fn not_recovered(replica: &Replica) -> KvError {
-    let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
-    if state != NodeState::NoLeader {
-        return KvError::Recovering;
-    }
-    let silent = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
-    KvError::NoQuorum {
-        waited_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
-        reason: format!(
-            "{reason}. This node was restarted, and needs a leader to learn which of its log entries are committed"
-        ),
-    }
+    (NodeState::Recovering, "the node is catching up with its cluster after its start".to_owned())
 }
 
 /// Time without a message from the leader after which the status reports no leader.
@@ -345,6 +329,7 @@ fn member(
 
 #[cfg(test)]
 mod tests {
+    use aspen_membership::entry::SEPARATE_CLUSTER;
     use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
     use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 
@@ -355,7 +340,14 @@ mod tests {
     fn codes_that_keep_a_node_out_are_those_of_the_findings() {
         assert_eq!(
             Finding::KEPT_OUT_CODES,
-            [CLUSTER_REPLACED, NODE_DIVERGED, TOO_MANY_ROLLED_BACK, WAITS_TO_JOIN, NODE_ROLLED_BACK]
+            [
+                CLUSTER_REPLACED,
+                NODE_DIVERGED,
+                TOO_MANY_ROLLED_BACK,
+                WAITS_TO_JOIN,
+                NODE_ROLLED_BACK,
+                SEPARATE_CLUSTER
+            ]
         );
     }
 }

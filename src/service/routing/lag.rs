@@ -2,11 +2,10 @@
 //! clients have seen.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aspen_model::{Revision, limits};
-use aspen_raft::consensus::observe;
 
 use crate::replica::Replica;
 
@@ -36,20 +35,15 @@ pub(crate) struct Lag {
     overdue_term: AtomicU64,
     /// The highest revision that a client got before this node had applied it.
     shown: AtomicU64,
-    /// Set once this node has applied everything that was committed when it started. It is set from the
-    /// beginning if the node started with an empty log.
-    has_caught_up: AtomicBool,
 }
 
 impl Lag {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        let is_new = observe::with_metrics(&replica.raft, |metrics| metrics.last_log_index.is_none());
         Self {
             replica,
             overdue_index: AtomicU64::new(0),
             overdue_term: AtomicU64::new(0),
             shown: AtomicU64::new(0),
-            has_caught_up: AtomicBool::new(is_new),
         }
     }
 
@@ -131,20 +125,5 @@ impl Lag {
             () = applied => {}
             () = cut_off => {}
         }
-    }
-
-    /// Records that this node has caught up with the cluster's commit index at least once since it started.
-    pub(crate) fn note_caught_up(&self) {
-        self.has_caught_up.store(true, Ordering::Release);
-    }
-
-    /// Whether this node has caught up with the leader at least once since it started. If so, its state
-    /// includes every revision that it returned to clients before the restart, because those revisions were
-    /// already committed. The node cannot check that directly, because it does not store on disk which
-    /// revisions it has returned.
-    pub(crate) fn has_caught_up_since_start(&self) -> bool {
-        let Replica { reader, consensus, started_at, .. } = &*self.replica;
-        self.has_caught_up.load(Ordering::Acquire)
-            || consensus.fresh_at(reader.applied_index()) > Some(*started_at)
     }
 }

@@ -2,11 +2,11 @@
 //! read is linearizable.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_model::request::Op;
 use aspen_model::{AuthorKind, ClusterError, ClusterVersion, KvError, Reply, Request, limits};
+use aspen_raft::consensus::observe::Metrics;
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::apply::awaited_writes::AwaitedWrite;
 use aspen_store::apply::compression::{self, Values};
@@ -14,11 +14,11 @@ use aspen_store::mvcc::encoding::encode_with;
 use aspen_store::mvcc::logged::LoggedRequest;
 use aspen_store::types::Proposal;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::distant_writes::ANSWERED_TOTAL;
 use super::lag::Lag;
-use super::leader_contact::LeaderContact;
 use super::router::Router;
 use crate::coalesce::Rounds;
 use crate::offload::Offload;
@@ -38,8 +38,6 @@ pub struct ReplicatedState {
     pub(crate) replica: Arc<Replica>,
     pub(crate) router: Arc<Router>,
     pub(crate) lag: Lag,
-    /// Whether this node is cut off from the leader.
-    pub leader_contact: LeaderContact,
     /// Gets read indexes from the leader, with one request for a whole batch of reads. A read index is the
     /// log index that a read must wait for.
     read_index: Rounds<(), u64>,
@@ -55,7 +53,6 @@ impl ReplicatedState {
         Self {
             replica: router.replica.clone(),
             lag: Lag::new(router.replica.clone()),
-            leader_contact: LeaderContact::start(router.replica.clone()),
             router,
             read_index,
             offload: Offload::default(),
@@ -68,6 +65,21 @@ impl ReplicatedState {
     /// [`KvError`] if no leader confirms the commit index, or this node does not apply it in time.
     pub async fn catch_up(&self) -> Result<(), KvError> {
         self.await_linearizable(deadline()).await
+    }
+
+    /// Catches up once after this node's start, as soon as it has applied what its first leader has
+    /// committed. If that fails, a later poll of the leader shows that the node has caught up.
+    pub fn catch_up_after_start(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let wait = self.replica.raft.wait(None);
+            let is_level = |metrics: &Metrics| {
+                let committed = metrics.cluster_committed.as_ref().map(|log_id| log_id.index());
+                committed.is_some() && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= committed
+            };
+            if wait.metrics(is_level, "the state catches up with the log").await.is_ok() {
+                self.catch_up().await.ok();
+            }
+        })
     }
 
     /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this
@@ -112,7 +124,7 @@ impl ReplicatedState {
                 let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
                 // The write has succeeded even if this node does not apply it in time.
                 if self.lag.applies_within(index, bound).await {
-                    self.note_caught_up();
+                    self.replica.note_caught_up();
                 } else {
                     self.lag.note_returned(reply.revision.into());
                 }
@@ -163,7 +175,7 @@ impl ReplicatedState {
                 break;
             }
         }
-        self.note_caught_up();
+        self.replica.note_caught_up();
         Ok(())
     }
 
@@ -176,18 +188,9 @@ impl ReplicatedState {
         let has_caught_up =
             !self.lag.is_behind() && self.lag.applies_soon(self.confirmed_index(until).await?).await;
         if has_caught_up {
-            self.note_caught_up();
+            self.replica.note_caught_up();
         }
         Ok(has_caught_up)
-    }
-
-    fn note_caught_up(&self) {
-        self.lag.note_caught_up();
-        // This node has caught up with the commit index, so it also has every entry that it had applied
-        // before its last stop.
-        if !self.replica.is_recovered() {
-            self.replica.recovered.store(true, Ordering::Release);
-        }
     }
 
     /// Asks the leader for the log index that a linearizable read must wait for. It covers all that was

@@ -122,7 +122,7 @@ impl Member {
         let cluster =
             RaftCluster::new(service.state.clone(), metadata, Arc::new(move || own.endpoint.own_peer()));
         let recovering = service.clone();
-        tokio::spawn(async move { recovering.replica.recover().await });
+        tokio::spawn(async move { recovering.state.catch_up_after_start().await });
         let watching = AbortOnDropHandle::new(tokio::spawn(monitor::watch(service.clone())));
         let serving = stop.drop_guard();
         Self {

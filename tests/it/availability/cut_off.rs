@@ -28,29 +28,39 @@ use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually, let_pass, skipped, wait_until};
 
-const OK: &str = "0 ";
-const ELSEWHERE: &str = "14 there is no connection available";
-const NO_LEADER: &str = "14 etcdserver: no leader";
+pub(super) const OK: &str = "0 ";
+pub(super) const ELSEWHERE: &str = "14 there is no connection available";
+pub(super) const NO_LEADER: &str = "14 etcdserver: no leader";
 
-const PUT: &str = "etcdserverpb.KV/Put";
-const RANGE: &str = "etcdserverpb.KV/Range";
-const LOCK: &str = "v3lockpb.Lock/Lock";
+pub(super) const PUT: &str = "etcdserverpb.KV/Put";
+pub(super) const RANGE: &str = "etcdserverpb.KV/Range";
+pub(super) const LOCK: &str = "v3lockpb.Lock/Lock";
 const LOGIN: &str = "etcdserverpb.Auth/Authenticate";
-const RENEW: &str = "etcdserverpb.Lease/LeaseKeepAlive";
+pub(super) const RENEW: &str = "etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Sends one message, with this value of `hasleader`. A stream of renewals stays open after it.
 async fn begin(
     addr: SocketAddr,
     method: &str,
     message: impl Message,
     has_leader: &str,
 ) -> Response<Incoming> {
+    begin_with(addr, method, message, &[("hasleader", has_leader)]).await
+}
+
+/// Sends one message, with this metadata. A stream of renewals stays open after it.
+pub(super) async fn begin_with(
+    addr: SocketAddr,
+    method: &str,
+    message: impl Message,
+    metadata: &[(&str, &str)],
+) -> Response<Incoming> {
     let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
     let framed = Bytes::from([&[0], &length[..], &message.encode_to_vec()].concat());
     let rest = stream::pending().take(usize::from(method == RENEW));
     let body = StreamBody::new(stream::iter([Ok::<_, Infallible>(Frame::data(framed))]).chain(rest));
     let request = Request::post(format!("http://localhost/{method}"));
-    let request = request.header("content-type", "application/grpc").header("hasleader", has_leader);
+    let request = request.header("content-type", "application/grpc");
+    let request = metadata.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let io = TokioIo::new(tokio::net::TcpStream::connect(addr).await.unwrap());
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
     tokio::spawn(connection);
@@ -59,7 +69,7 @@ async fn begin(
 }
 
 /// The code and the text with which a call ends.
-async fn status(response: Response<Incoming>) -> String {
+pub(super) async fn status(response: Response<Incoming>) -> String {
     let (head, mut body) = response.into_parts();
     let mut headers = head.headers;
     while !headers.contains_key("grpc-status") {
@@ -70,11 +80,11 @@ async fn status(response: Response<Incoming>) -> String {
     format!("{} {}", text("grpc-status"), text("grpc-message"))
 }
 
-async fn call(addr: SocketAddr, method: &'static str, message: impl Message) -> String {
+pub(super) async fn call(addr: SocketAddr, method: &'static str, message: impl Message) -> String {
     status(begin(addr, method, message, "false").await).await
 }
 
-fn kill_peers(cluster: &mut Cluster, member: usize) {
+pub(super) fn kill_peers(cluster: &mut Cluster, member: usize) {
     for distance in [1, 2] {
         cluster.nodes[(member + distance) % 3].kill();
     }

@@ -19,7 +19,6 @@ use aspen_store::state::disk_space::Space;
 use futures::future::BoxFuture;
 use ractor::{Actor, ActorRef};
 use tokio::task::JoinHandle;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::fabric::Fabric;
 use super::info;
@@ -31,7 +30,6 @@ pub(super) struct Served {
     pub(super) service: Services,
     actor: ActorRef<RaftMessage>,
     actor_task: JoinHandle<()>,
-    _recovery: AbortOnDropHandle<()>,
 }
 
 impl Served {
@@ -63,10 +61,7 @@ impl Served {
             memory: Default::default(),
         });
         fabric.serve_forwarded(node_id, service.forwarded.clone());
-        let recovering = service.clone();
-        let recovery =
-            AbortOnDropHandle::new(tokio::spawn(async move { recovering.replica.recover().await }));
-        Self { service, actor, actor_task, _recovery: recovery }
+        Self { service, actor, actor_task }
     }
 
     pub(super) async fn stop(self) {

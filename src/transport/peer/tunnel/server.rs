@@ -203,7 +203,8 @@ impl TunnelServer {
                 .cluster_id()
                 .map(|id| (id, self.dialer.endpoint.some_members(MEMBERS_MAX_COUNT)));
             let report = Report {
-                has_leader: service.replica.has_leader(),
+                // A tunnel leaves a member that reports no leader.
+                has_leader: service.replica.has_leader() && service.replica.standing().answers_all(),
                 cluster: cluster.clone().filter(|_| cluster != reported),
                 observed: observe(connection).map(|(addr, _)| addr),
             };

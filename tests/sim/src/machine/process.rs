@@ -226,8 +226,8 @@ impl Machine {
     }
 
     fn start_tasks(self: &Arc<Self>, Running { station, services, metadata, .. }: &Running) {
-        let replica = services.replica.clone();
-        tokio::spawn(async move { replica.recover().await });
+        let state = services.state.clone();
+        tokio::spawn(async move { state.catch_up_after_start().await });
         tokio::spawn(timers::campaign(services.replica.clone()));
         if let Some(host) = &self.host {
             host.declare(metadata, &services.replica);

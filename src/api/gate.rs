@@ -1,0 +1,183 @@
+//! Decides what a call gets while this node has a [`Standing`]: an answer, a wait, or the refusal on which
+//! its client tries another member. All ways in ask [`verdict`]. `docs/guarantees.md` shows that table.
+//!
+//! Programs hold the addresses of all members, so a node that cannot give a right answer must not keep them.
+//! Each kind of client leaves on something else:
+//!
+//! - etcd's Go client repeats even a write after [`Refusal::no_connection`], and reopens a watch. It ends a
+//!   watch permanently if the node cancels it, or says "no leader".
+//! - Other gRPC clients, such as Python's, never reopen a watch, so their watches wait.
+//! - Patroni before 4.0.6 repeats a refused call on the same member, and moves on only after a timeout. So
+//!   the JSON gateway holds a call before it refuses it.
+//! - Aspen's own clients try another member after any transient error.
+//!
+//! # Invariants
+//!
+//! A call gets [`Refusal::no_connection`] only if it has certainly had no effect.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use aspen_model::limits::REQUEST_TIMEOUT_MS;
+use aspen_service::replica::standing::Standing;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::auth::authenticate::Credentials;
+use crate::call_kind::{Need, Way};
+use crate::refusal::Refusal;
+use crate::{ApiState, Shared};
+
+/// Time that a call is held before its client is sent elsewhere. The Go client makes 100 attempts, which thus
+/// last for 25 s if no member has a leader.
+const HOLD_MS: u64 = 250;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The handler runs. If it needs a leader, it waits for one until its timeout.
+    Answer,
+    /// The call waits, without a timeout, for another standing.
+    Wait,
+    /// The call waits for this many milliseconds for another standing, and is then refused.
+    Refuse(u64, Reply),
+}
+
+/// How a call is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reply {
+    /// With [`Refusal::no_connection`].
+    Elsewhere,
+    /// With etcd's "no leader", for which the client has asked by `hasleader`.
+    NoLeader,
+    /// With the error that names the cause, such as `removed`.
+    Cause,
+}
+
+/// Decides what a call gets. `needs_leader` says whether it has the metadata `hasleader`.
+pub(crate) fn verdict(standing: Standing, way: Way, need: Need, needs_leader: bool) -> Verdict {
+    use Need::{Leader, LeaderStream, Members, Nothing, State, Watch};
+    use Reply::{Cause, Elsewhere, NoLeader};
+    use Standing::{CatchingUp, CutOff, Excluded, Isolated, Removed, Separate, Serving, Waiting};
+    use Verdict::{Answer, Refuse, Wait};
+    use Way::{Gateway, Go, Grpc, Own};
+    let need = if needs_leader && matches!(need, Nothing | Members) { Leader } else { need };
+    match (standing, way, need) {
+        (Serving | Separate, ..) | (_, _, Nothing) => Answer,
+
+        // The Go client reopens a watch without a pause.
+        (Excluded | Removed, Go | Grpc, Watch) => Refuse(HOLD_MS, Elsewhere),
+        (Excluded | Removed, Go | Grpc, _) => Refuse(0, Elsewhere),
+        (Excluded | Removed, Gateway, _) => Refuse(REQUEST_TIMEOUT_MS, Cause),
+        (Excluded | Removed, Own, _) => Refuse(0, Cause),
+        (_, _, Members) | (CatchingUp, _, Leader | LeaderStream) => Answer,
+
+        // An etcd that has not caught up serves nobody, so the Go client never gets "no leader" from it.
+        (Waiting | Isolated | CatchingUp, Go, _) => Refuse(HOLD_MS, Elsewhere),
+        (Waiting | Isolated | CatchingUp, Own, Watch) if needs_leader => Refuse(HOLD_MS, Cause),
+        (Waiting | Isolated, Own, Watch) => Refuse(REQUEST_TIMEOUT_MS, Cause),
+        (Waiting | Isolated | CatchingUp, _, Watch) => Wait,
+        (Waiting | Isolated | CatchingUp, Gateway, _) => Refuse(REQUEST_TIMEOUT_MS, Cause),
+
+        // The stream is not held, so that its client can still renew a short lease on another member.
+        (Isolated | CutOff, Go | Grpc, LeaderStream) if needs_leader => Refuse(0, NoLeader),
+        (Isolated | CutOff, Go | Grpc, State | Leader) if needs_leader => Refuse(HOLD_MS, NoLeader),
+        (Isolated | CutOff, Go | Grpc, Leader | LeaderStream) => Refuse(HOLD_MS, Elsewhere),
+        // The service refuses a stale read of a node that has not caught up.
+        (Waiting | Isolated | CatchingUp | CutOff, ..) => Answer,
+    }
+}
+
+/// Decides whether a stream that is open ends, and how. A watch stays open on a node that is cut off. If it
+/// has `hasleader`, its handler ends it, as late as etcd does.
+fn end_of(standing: Standing, way: Way, need: Need, needs_leader: bool) -> Option<Reply> {
+    match verdict(standing, way, need, needs_leader) {
+        Verdict::Refuse(_, reply) if standing.is_outside() => Some(reply),
+        Verdict::Refuse(_, reply) if standing.is_cut_off() && needs_leader && way.is_grpc() => Some(reply),
+        _ => None,
+    }
+}
+
+impl ApiState {
+    /// How this node stands. A node on the Hiqlite backend always counts as serving, and so refuses nothing.
+    pub fn standing(&self) -> Standing {
+        self.service.as_ref().map_or(Standing::Serving, |service| service.replica.standing())
+    }
+}
+
+impl Credentials {
+    pub(crate) fn verdict(&self, standing: Standing, need: Need) -> Verdict {
+        verdict(standing, self.way, need, self.needs_leader)
+    }
+}
+
+impl Shared {
+    /// Holds a call until this node's standing lets it run, or refuses it. Its handler must not have begun.
+    pub(crate) async fn pass(&self, sender: &Credentials, need: Need) -> Result<(), Refusal> {
+        self.hold(sender, |standing| sender.verdict(standing, need)).await
+    }
+
+    /// Holds or refuses a call of etcd's API before its credentials are checked, if its message cannot change
+    /// that. A watch that has to wait passes, because only an admitted client may wait without a timeout.
+    pub(crate) async fn pass_unread(&self, sender: &Credentials) -> Result<(), Refusal> {
+        let verdict = |standing| match sender.needs.map(|need| sender.verdict(standing, need)) {
+            [least @ Verdict::Refuse(..), most] if least == most => least,
+            _ => Verdict::Answer,
+        };
+        let Err(refusal) = self.hold(sender, verdict).await else { return Ok(()) };
+        if self.caller(sender).is_ok_and(|caller| self.ensure_admitted(&caller).is_ok()) {
+            sender.connection.note_authenticated();
+        }
+        // The Go client logs in before it opens a stream. With two connections, which it uses in turn, it
+        // would log in on the other one and come back here forever. A new connection changes its order.
+        if sender.way == Way::Go && sender.needs[0] == Need::Watch {
+            sender.connection.end_gracefully();
+        }
+        Err(refusal)
+    }
+
+    async fn hold(&self, sender: &Credentials, verdict: impl Fn(Standing) -> Verdict) -> Result<(), Refusal> {
+        let Some(service) = &self.api.service else { return Ok(()) };
+        let began = Instant::now();
+        loop {
+            let standing = service.replica.standing();
+            let changed = service.replica.await_standing(|now| now != standing);
+            let changed = self.api.stopping.run_until_cancelled(changed);
+            match verdict(standing) {
+                Verdict::Answer => return Ok(()),
+                Verdict::Wait => {
+                    sender.deadline().suspend_for(Box::pin(changed)).await.ok_or_else(Refusal::stopping)?;
+                }
+                Verdict::Refuse(after_ms, reply) => {
+                    let held = tokio::time::timeout_at(began + Duration::from_millis(after_ms), changed);
+                    if !matches!(sender.deadline().suspend_for(Box::pin(held)).await, Ok(Some(_))) {
+                        return Err(self.refusal(reply));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits until this node's standing ends a stream of `sender`, and returns the error for the client.
+    pub(crate) async fn await_end(&self, sender: &Credentials, need: Need) -> Refusal {
+        let Some(service) = &self.api.service else { return std::future::pending().await };
+        let end = |standing| end_of(standing, sender.way, need, sender.needs_leader);
+        let standing = service.replica.await_standing(|standing| end(standing).is_some()).await;
+        self.refusal(end(standing).expect("only such a standing was awaited"))
+    }
+
+    pub(crate) fn refusal(&self, reply: Reply) -> Refusal {
+        match reply {
+            // Anyone may get this refusal, so it names no cause.
+            Reply::Elsewhere => Refusal::no_connection(
+                "this member cannot serve now, and has not run the call; repeat it on another member"
+                    .to_owned(),
+            ),
+            Reply::NoLeader => Status::unavailable("etcdserver: no leader").into(),
+            Reply::Cause => {
+                self.service().map_or_else(|unsupported| unsupported, |it| it.replica.refusal().into())
+            }
+        }
+    }
+}
