@@ -9,8 +9,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::DuplexStream;
 use tower::{BoxError, Service};
 
+use crate::Address;
 use crate::any_connector::{AnyConnector, AnyStream, Opening};
-use crate::{Address, KvClientBuilder};
 
 /// A node in this process, with the address by which the client knows it.
 #[derive(Clone)]
@@ -25,20 +25,17 @@ impl fmt::Debug for EmbeddedNode {
     }
 }
 
-impl KvClientBuilder {
-    /// Adds a member that runs inside this process. `open` opens a connection to it.
-    #[doc(hidden)]
-    pub fn in_process<F>(mut self, open: impl Fn() -> F + Send + Sync + 'static) -> Self
+impl EmbeddedNode {
+    /// `open` opens a connection to the node.
+    pub(crate) fn new<F>(address: Address, open: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<DuplexStream>> + Send + 'static,
     {
-        let address = Address::of_embedded_node(self.embedded.len() + 1);
         let open = move || -> Opening {
             let stream = open();
             Box::pin(async { Ok(Box::new(TokioIo::new(stream.await?)) as Box<dyn AnyStream>) })
         };
-        self.embedded.push(EmbeddedNode { address: address.clone(), open: Arc::new(open) });
-        self.address(address)
+        Self { address, open: Arc::new(open) }
     }
 }
 

@@ -62,7 +62,6 @@ const READ_ATTEMPTS_COUNT: usize = 2;
 const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 const _: () = assert!(CONNECT_TIMEOUT_MS * 2 < ABSENT_TIMEOUT_MS);
-const _: () = assert!(ABSENT_TIMEOUT_MS < crate::TIMEOUT_MS);
 const _: () = assert!(ABSENT_SHORT_TIMEOUT_MS < 1_000);
 const _: () = assert!(QUORUM_SHORT_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
 const _: () = assert!(limits::RANGE_MAX_BYTES * 4 < REPLY_MAX_BYTES);

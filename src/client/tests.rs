@@ -14,16 +14,18 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use aspen_model::json::{ErrorBody, OTHER_CLUSTER};
-use aspen_model::{KvError, LeaderHint, MembershipChange, NodeId, RestoreId, RestoreStep};
+use aspen_model::{
+    KeyRange, KeyValue, KvError, LeaderHint, MembershipChange, NodeId, RestoreId, RestoreStep,
+};
 use axum::Router;
 use axum::body::Bytes as Body;
-use hyper::{HeaderMap, StatusCode, Uri};
+use hyper::{HeaderMap, Method, StatusCode, Uri};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
-use super::TIMEOUT_MS;
 use super::*;
+use crate::builder::TIMEOUT_MS;
 use crate::cluster_header::ClusterHeader;
 use crate::request::ABSENT_TIMEOUT_MS;
 
