@@ -77,7 +77,7 @@
 //! | let a key expire | [`KvClient::put_with_ttl`] |
 //! | keep keys in memory, or see every change | [`KvClient::mirror_json`], [`KvClient::watch`] |
 //! | keep keys while the process lives | [`KvClient::register`], [`KvClient::keep_lease`] |
-//! | work in one process at a time | [`KvClient::lock`], [`KvClient::campaign`] |
+//! | work in one process at a time | [`KvClient::lock`], [`KvClient::try_lock`], [`KvClient::campaign`] |
 //!
 //! The types of requests and replies are in [`aspen_model`]. The client needs a Tokio runtime.
 //!

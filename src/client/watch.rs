@@ -12,6 +12,7 @@ use aspen_model::{KeyRange, KvError, RangeRequest, Revision};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::future::OptionFuture;
+use futures::{Stream, StreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -187,6 +188,20 @@ impl Watch {
         let changes = self.wait_for(State::pop, on_lost).await?;
         self.seen = self.seen.max(Some(changes.revision));
         Ok(changes)
+    }
+
+    /// Turns the watch into a [`Stream`] of the results of [`Self::next`]. The stream continues after the
+    /// error of an outage, without missing a change, and ends after any other error.
+    // The watch itself is no stream, because `StreamExt::next` would then replace `Self::next` in a released
+    // program that calls it on a `Box<Watch>`.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Changes, ClientError>> + Send + Unpin + 'static {
+        let changes = stream::unfold(Some(self), |watch| async {
+            let mut watch = watch?;
+            let next = watch.next().await;
+            let is_final = next.as_ref().is_err_and(|error| !error.is_passing());
+            Some((next, (!is_final).then_some(watch)))
+        });
+        changes.boxed().fuse()
     }
 
     /// Waits until `take` returns something, or the task has failed. Starts the task if it is not running.

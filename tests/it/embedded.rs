@@ -3,6 +3,7 @@
 mod copies;
 mod guest;
 mod lifecycle;
+mod locks;
 mod member;
 mod start;
 mod testing;

@@ -96,17 +96,36 @@ impl KvClient {
     ) -> Result<Lock, ClientError> {
         let value = value.into();
         loop {
-            let Held { renewal, key, created, modified, .. } =
-                self.hold(name.as_ref().to_vec(), value.clone(), ttl_s).await?;
-            let is_same =
-                move |kv: &KeyValue| created_at(created)(kv) && kv.mod_revision < restored_from(created);
-            let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), is_same));
-            // A key that a restore has brought back may have a lower token than an earlier holder had.
-            // Dropping its lease deletes that key, and the client queues again.
-            if modified < restored_from(created) {
-                return Ok(Lock { lease, key, token: created });
+            if let Some(lock) = self.keep_lock(self.hold(name.as_ref().to_vec(), value.clone(), ttl_s).await?)
+            {
+                return Ok(lock);
             }
         }
+    }
+
+    /// Acquires the [lock](KvClient::lock) `name` if it is free. Returns `None` if another client holds it or
+    /// is ahead in its queue.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Unlike [`KvClient::lock`], this does not wait through an outage.
+    pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Option<Lock>, ClientError> {
+        loop {
+            let tried = self.hold_unless(name.as_ref().to_vec(), Bytes::new(), ttl_s, std::future::ready(()));
+            let Ok(held) = tried.await? else { return Ok(None) };
+            if let Some(lock) = self.keep_lock(held) {
+                return Ok(Some(lock));
+            }
+        }
+    }
+
+    /// Lets a task renew the lock. Returns `None` if the client must queue again, because a restore has
+    /// brought back its key. That key may have a lower token than an earlier holder had, so dropping the
+    /// lease deletes it.
+    fn keep_lock(&self, Held { renewal, key, created, modified, .. }: Held) -> Option<Lock> {
+        let is_same =
+            move |kv: &KeyValue| created_at(created)(kv) && kv.mod_revision < restored_from(created);
+        let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), is_same));
+        (modified < restored_from(created)).then_some(Lock { lease, key, token: created })
     }
 }
 

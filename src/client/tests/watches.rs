@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use data_encoding::BASE64;
-use futures::{FutureExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -92,6 +92,35 @@ async fn watch_opens_and_resumes_without_being_read_and_closes_when_dropped() {
     }
     drop(watch);
     in_time(second.reply.closed()).await;
+}
+
+#[tokio::test]
+async fn stream_of_a_watch_continues_after_an_outage_and_ends_after_a_refusal() {
+    let mut node = ScriptedNode::start().await;
+    let mut watch = Box::new(node.client.watch(&KeyRange::all(), Some(Revision(5))).unwrap());
+    let first = node.asked().await;
+    first.send(puts(5, &[("a", "1")]) + &puts(6, &[("a", "2")])).await;
+    // This is the watch's own `next`, although `StreamExt` is in scope.
+    let changes: Changes = in_time(watch.next()).await.unwrap();
+    assert_eq!(changes.revision, Revision(5));
+
+    let mut stream = watch.into_stream();
+    assert_eq!(in_time(stream.next()).await.unwrap().unwrap().revision, Revision(6));
+    assert!(stream.next().now_or_never().is_none());
+    let outage = ErrorBody::new("no_quorum", "there is no quorum", "wait");
+    first.send(format!("event: error\ndata: {}\n\n", json!({ "error": outage }))).await;
+    assert!(in_time(stream.next()).await.unwrap().unwrap_err().is_outage());
+
+    assert!(stream.next().now_or_never().is_none());
+    let second = node.asked().await;
+    assert!(second.uri.ends_with("&from=7"), "{}", second.uri);
+    second.send(puts(7, &[("a", "3")])).await;
+    assert_eq!(in_time(stream.next()).await.unwrap().unwrap().revision, Revision(7));
+    second.send(failure(&KvError::BadRequest { reason: "it is refused".to_owned() })).await;
+    assert_eq!(in_time(stream.next()).await.unwrap().unwrap_err().code(), "bad_request");
+    for _ in 0..2 {
+        assert!(in_time(stream.next()).await.is_none());
+    }
 }
 
 #[tokio::test]
