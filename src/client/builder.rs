@@ -17,7 +17,8 @@ use crate::session_pool::SessionPool;
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
 use crate::{
-    Address, AnyConnector, BuildError, Inner, KnownClusters, KvClient, Login, SLOW_ATTEMPT_TIMEOUT_MS,
+    Address, AnyConnector, BuildError, Inner, KnownClusters, KvClient, Login, Revocations,
+    SLOW_ATTEMPT_TIMEOUT_MS,
 };
 
 /// Default timeout for a read or a write, including retries.
@@ -176,6 +177,7 @@ impl KvClientBuilder {
             slow_timeout: timeout(SLOW_TIMEOUT_MS),
             http: Arc::new(Http::new(targets, self.token, self.login, cluster, retry_budget, connector)),
             sessions: SessionPool::new(),
+            revocations: Revocations::default(),
             seen: AtomicU64::new(0),
         };
         Ok(KvClient { inner: Arc::new(inner) })

@@ -23,6 +23,7 @@ use hyper::Method;
 pub use self::held::Held;
 pub use self::kept::Lease;
 pub use self::lock::Lock;
+pub use self::owned::Revocations;
 pub use self::registration::Registration;
 use super::request::{Call, Repeat};
 use super::{ClientError, KvClient, Watch, to_json};

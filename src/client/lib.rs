@@ -163,6 +163,8 @@ pub use builder::KvClientBuilder;
 pub use delete::Deleted;
 pub use environment::{EnvError, context::ContextError};
 pub use error::{BuildError, ClientError, Effect};
+#[doc(hidden)]
+pub use lease::Revocations;
 pub use lease::{Held, Lease, Lock, Registration};
 pub use login::Login;
 pub use mirror::{Mirror, View};
@@ -194,6 +196,7 @@ pub struct KvClient {
 struct Inner {
     http: Arc<Http>,
     sessions: SessionPool,
+    revocations: Revocations,
     /// The newest revision that this client has seen.
     seen: AtomicU64,
     timeout: Duration,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aspen_model::json::WriteReplyForm;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::{RETRY_PAUSE, is_lease_gone};
 use crate::request::{Call, Deadline};
@@ -12,6 +13,33 @@ use crate::{ClientError, KvClient};
 /// A revocation in the background waits this long for the cluster, which is enough for a reboot of all
 /// members.
 const REVOCATION_RETRY_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The revocations that dropped handles of a client have begun in the background. Clones share them.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Revocations(watch::Sender<()>);
+
+/// One of the [`Revocations`], which is in flight until this is dropped.
+pub(super) type InFlight = watch::Receiver<()>;
+
+impl Revocations {
+    pub(super) fn begin(&self) -> InFlight {
+        self.0.subscribe()
+    }
+
+    /// Waits until no revocation is in flight.
+    pub async fn ended(&self) {
+        self.0.closed().await;
+    }
+}
+
+impl KvClient {
+    /// Follows the revocations in the background, so that an embedded node can let them end before it stops.
+    #[doc(hidden)]
+    pub fn revocations(&self) -> &Revocations {
+        &self.inner.revocations
+    }
+}
 
 /// The duty to revoke a lease. Dropping it starts the revocation in the background, and never blocks or
 /// panics. If the runtime has shut down, the lease is left to expire.
@@ -50,14 +78,18 @@ impl OwnedLease {
 impl Drop for OwnedLease {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.runtime.spawn(revoke_after_outage(self.client.clone(), id));
+            self.runtime.spawn(revoke_after_outage(
+                self.client.clone(),
+                id,
+                self.client.revocations().begin(),
+            ));
         }
     }
 }
 
 /// A new leader restarts the time of every lease, so a lease that is left in an outage could block its lock
 /// for a whole time to live afterwards.
-async fn revoke_after_outage(client: KvClient, id: u64) {
+async fn revoke_after_outage(client: KvClient, id: u64, _in_flight: InFlight) {
     let deadline = Deadline::after(REVOCATION_RETRY_MAX);
     while revoke(client.clone(), id).await.is_err_and(|error| error.is_passing()) && !deadline.has_passed() {
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use aspen_model::{Revision, code};
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::owned::OwnedLease;
+use super::owned::{InFlight, OwnedLease, Revocations};
 use super::renewal::Renewal;
 use super::{RETRY_PAUSE, created_at, leased_put};
 use crate::{ClientError, KvClient};
@@ -40,9 +40,23 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 #[must_use = "the key is deleted when this is dropped"]
 pub struct Registration {
     client: KvClient,
-    /// Why the registration has ended. Dropping this receiver makes the task revoke its lease and return.
+    /// Why the registration has ended.
     end: watch::Receiver<Option<ClientError>>,
+    revoke: RevokeOnDrop,
     task: JoinHandle<Result<(), ClientError>>,
+}
+
+/// Makes a registration's task revoke its lease and return. The revocation counts as in flight from the drop
+/// on, although the task may run only later.
+#[derive(Debug)]
+struct RevokeOnDrop(Revocations, Option<oneshot::Sender<InFlight>>);
+
+impl Drop for RevokeOnDrop {
+    fn drop(&mut self) {
+        if let Some(task) = self.1.take() {
+            task.send(self.0.begin()).ok();
+        }
+    }
 }
 
 /// The state of a registration's task.
@@ -77,14 +91,20 @@ impl KvClient {
         let mut registrant = Registrant { client: self.clone(), key, value, ttl_s, lease };
         let entered = Box::pin(registrant.enter()).await?;
         let (report, end) = watch::channel(None);
+        let (ask, asked) = oneshot::channel();
         let task = tokio::spawn(async move {
-            tokio::select! {
-                reason = Box::pin(registrant.stay(entered)) => drop(report.send(Some(reason))),
-                () = report.closed() => {}
-            }
+            let _in_flight = tokio::select! {
+                reason = Box::pin(registrant.stay(entered)) => {
+                    let in_flight = registrant.client.revocations().begin();
+                    report.send_replace(Some(reason));
+                    in_flight
+                }
+                Ok(in_flight) = asked => in_flight,
+            };
             registrant.lease.revoke().await
         });
-        Ok(Registration { client: self.clone(), end, task })
+        let revoke = RevokeOnDrop(self.revocations().clone(), Some(ask));
+        Ok(Registration { client: self.clone(), end, revoke, task })
     }
 }
 
@@ -106,7 +126,7 @@ impl Registration {
     /// # Errors
     /// See [`ClientError`]. After an error, the key still expires by itself.
     pub async fn deregister(self) -> Result<(), ClientError> {
-        drop(self.end);
+        drop(self.revoke);
         self.task.await.unwrap_or_else(|_| Err(without_task(&self.client)))
     }
 }

@@ -67,11 +67,14 @@ impl BootstrapHandle {
     /// Stops the node, and waits until it has given back its threads, ports, files and memory. A leader first
     /// hands over its leadership. The node stays a member of its cluster.
     ///
+    /// Before that, it waits up to 3 s for the revocations that dropping a lock, a lease or a registration of
+    /// [`Self::client`] has begun. It revokes nothing that the program still holds.
+    ///
     /// # Errors
     ///
     /// If the node had failed, or is [stuck](super::ErrorKind::Stuck).
     pub async fn stop(&self) -> Result<(), Error> {
-        self.life.ask_to_stop();
+        self.life.ask_to_stop_after(self.client.revocations());
         let ended = self.ended().await;
         self.own_dir.iter().for_each(RemoveOnDrop::remove);
         ended

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
+use aspen_client::Revocations;
 use aspen_node::config::Loaded;
 use aspen_node::logging::LogControl;
 use aspen_node::os::signals::Stop;
@@ -36,6 +37,10 @@ const _: () = assert!(6 * aspen_model::limits::STOP_TIMEOUT_MS < END_TIMEOUT_MS)
 /// A stopping leader tries to hand over its leadership for at most this many election timeouts.
 const TRANSFER_TIMEOUTS_COUNT: u64 = 3;
 
+/// The longest time for which a stop awaits revocations. Each takes one write, so this is used up only if the
+/// cluster cannot serve.
+const REVOCATIONS_TIMEOUT_MS: u64 = 3_000;
+
 /// The stack of the thread that starts the node. It is that of a main thread, on which `aspen-node` does the
 /// same.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
@@ -47,6 +52,8 @@ static LIVES: Mutex<Vec<Weak<Life>>> = Mutex::new(Vec::new());
 pub(crate) struct Life {
     pub(super) data_dir: PathBuf,
     stop: Stop,
+    /// Set once the program has asked for a stop that first awaits these revocations.
+    stop_after: SetOnce<Revocations>,
     stage: watch::Sender<Stage>,
     end: SetOnce<Result<(), Error>>,
 }
@@ -68,6 +75,7 @@ impl Life {
         let life = Arc::new(Self {
             data_dir,
             stop: Stop::default(),
+            stop_after: SetOnce::new(),
             stage: watch::Sender::default(),
             end: SetOnce::new(),
         });
@@ -91,10 +99,10 @@ impl Life {
         loop {
             let Some(error) = self.run_once(settings.clone(), failure).await? else { return Ok(()) };
             failure = match error {
-                NodeError::Restart(_) if self.stop.now.is_cancelled() => return Ok(()),
+                NodeError::Restart(_) if !self.is_running() => return Ok(()),
                 NodeError::Migration(MigrationError::Stopped) => return Ok(()),
                 NodeError::Restart(_) => None,
-                NodeError::Examine(failure) if !self.stop.now.is_cancelled() => Some(failure),
+                NodeError::Examine(failure) if self.is_running() => Some(failure),
                 error => return Err(Error::of_node(&error)),
             };
             self.stage.send_replace(Stage::Starting);
@@ -137,10 +145,21 @@ impl Life {
         }
     }
 
-    /// Waits until `timeout` has passed since the node began to stop, or was asked to.
+    /// Waits until `timeout` has passed since the node began to stop, or was asked to. A stop that awaits
+    /// revocations is passed on to the node from here.
     async fn await_overdue(&self, timeout: Duration) {
-        self.stop.now.run_until_cancelled(self.await_stage(|stage| matches!(stage, Stage::Stopping))).await;
+        tokio::select! {
+            () = self.stop.now.cancelled() => {}
+            _ = self.await_stage(|stage| matches!(stage, Stage::Stopping)) => {}
+            () = self.await_revocations() => self.ask_to_stop(),
+        }
         tokio::time::sleep(timeout).await;
+    }
+
+    /// Waits for a call of [`Self::ask_to_stop_after`], and then briefly for its revocations.
+    async fn await_revocations(&self) {
+        let ended = self.stop_after.wait().await.ended();
+        tokio::time::timeout(Duration::from_millis(REVOCATIONS_TIMEOUT_MS), ended).await.ok();
     }
 
     fn stuck(&self, timeout: Duration, cause: Option<NodeError>) -> Error {
@@ -214,9 +233,15 @@ impl Life {
         self.stop.now.cancel();
     }
 
+    /// Asks the node to stop once `revocations` have ended. The life's thread waits for them, so the caller
+    /// needs no timer, and may be cancelled.
+    pub(super) fn ask_to_stop_after(&self, revocations: &Revocations) {
+        self.stop_after.set(revocations.clone()).ok();
+    }
+
     /// Whether the node has neither ended nor been asked to stop.
     pub(crate) fn is_running(&self) -> bool {
-        !self.end.initialized() && !self.stop.now.is_cancelled()
+        !self.end.initialized() && !self.stop.now.is_cancelled() && !self.stop_after.initialized()
     }
 
     pub(super) async fn ended(&self) -> Result<(), Error> {
