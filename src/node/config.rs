@@ -19,6 +19,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_model::NodeId;
 use aspen_model::limits::RequestLimits;
 use aspen_transport::ticket::node::ParseTicketError;
@@ -227,6 +228,10 @@ pub struct Config {
     /// flag sets it, never the configuration file or the environment.
     #[serde(skip)]
     pub join: Option<Secret>,
+    /// The cluster secret, if the program that embeds the node has given it in place of
+    /// `cluster_secret_file`.
+    #[serde(skip)]
+    pub cluster_secret: Option<ClusterSecrets>,
     /// Whether the node does not listen on `http_addr`. That is so if a program embeds it, and has not set
     /// that setting.
     #[serde(skip)]

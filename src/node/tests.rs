@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn error_after(fail: impl AsyncFnOnce(&StartedRaft)) -> NodeError {
     let dir = tempfile::tempdir().unwrap();
     let values = vec![("data_dir".to_owned(), dir.path().display().to_string())];
-    let settings = ProgramSettings { file: None, values }.load().unwrap();
+    let settings = ProgramSettings { values, ..ProgramSettings::default() }.load().unwrap();
     let context = HostContext {
         logs: LogControl::owned_by_program(),
         announce: |_| (),

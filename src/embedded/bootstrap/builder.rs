@@ -62,6 +62,14 @@ impl Builder {
         self
     }
 
+    /// Gives the cluster secret as a value, such as that of an environment variable. `secret` is what
+    /// `cluster_secret_file` would hold, and overrides that setting. It appears in no log, error, `Debug`
+    /// output or support bundle, and is not stored.
+    pub fn cluster_secret(mut self, secret: impl Into<String>) -> Self {
+        self.settings.cluster_secret = Some(secret.into());
+        self
+    }
+
     /// Reads further settings from a configuration file of `aspen-node`. The builder's own settings, and its
     /// choice of a directory or memory, override the file. A second call replaces the first.
     pub fn config_file(mut self, path: impl Into<PathBuf>) -> Self {

@@ -23,11 +23,25 @@ impl Config {
             (true, true) => "auto_tls",
             (true, false) => return Ok(None),
         };
+        if self.cluster_secret.is_some() {
+            return Ok(self.cluster_secret.clone());
+        }
         let path = self.cluster_secret_path().ok_or(ConfigError::ClusterSecretMissing { needed_by })?;
         let text =
             secret_file::read(&path, self.credentials_dir.as_deref()).map_err(ConfigError::ClusterSecret)?;
         let secrets = ClusterSecrets::parse(text.expose());
         secrets.map(Some).map_err(|source| ConfigError::ClusterSecretUnfit { path, source })
+    }
+}
+
+impl Loaded {
+    /// Replaces `cluster_secret_file` by `text`, which is read like the content of that file.
+    pub(super) fn give_cluster_secret(&mut self, text: &str) -> Result<(), ConfigError> {
+        let secrets = ClusterSecrets::parse(&aspen_client::text::secret_lines(text).join("\n"));
+        self.config.cluster_secret = Some(secrets.map_err(ConfigError::GivenSecretUnfit)?);
+        self.config.cluster_secret_file = None;
+        self.values.remove("cluster_secret_file");
+        Ok(())
     }
 }
 
@@ -43,9 +57,11 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     }
     // Refuse a secret that nothing uses, because the secret alone is not enough to rejoin a cluster. Without
     // the list of hosts, a node that lost its data would start a new single-node cluster.
-    if config.read_cluster_secret()?.is_none()
-        && !matches!(loaded.origin("cluster_secret_file"), Origin::Default)
-    {
+    let is_unused = config.read_cluster_secret()?.is_none();
+    if is_unused && config.cluster_secret.is_some() {
+        return Err(ConfigError::GivenSecretUnused);
+    }
+    if is_unused && !matches!(loaded.origin("cluster_secret_file"), Origin::Default) {
         return Err(loaded.refused("cluster_secret_file", "initial_cluster is not set, and auto_tls is off"));
     }
     Ok(())

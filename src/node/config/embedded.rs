@@ -15,13 +15,17 @@ const MEMORY_LIMIT_BYTES: u64 = 512 * 1024 * 1024;
 const LONE_PEER_ADDR: &str = "127.0.0.1:0";
 
 /// The settings that a program has given.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, derive_more::Debug, Default)]
 pub struct ProgramSettings {
     /// A configuration file of `aspen-node`.
     pub file: Option<PathBuf>,
     /// Settings by their names, with values as text. They override the file, and a later one overrides an
     /// earlier one.
     pub values: Vec<(String, String)>,
+    /// The text of the cluster secret, which replaces `cluster_secret_file`. It is not among the values,
+    /// because errors and support bundles quote those.
+    #[debug(skip)]
+    pub cluster_secret: Option<String>,
 }
 
 impl ProgramSettings {
@@ -53,6 +57,9 @@ impl ProgramSettings {
         if loaded.origin("data_dir") == Origin::Default && !may_lack_directory {
             let reason = "only a lone node in memory can do without data_dir. A member of a cluster keeps its key and its former IDs there";
             return Err(loaded.refused("storage", reason));
+        }
+        if let Some(text) = &self.cluster_secret {
+            loaded.give_cluster_secret(text)?;
         }
         let home = std::env::var_os("HOME").map(|home| ("HOME".into(), home));
         home::expand(&mut loaded, home.as_slice())?;

@@ -126,6 +126,16 @@ pub enum ConfigError {
         /// What a secret must look like.
         source: InvalidClusterSecret,
     },
+    /// The cluster secret that a program has given is invalid.
+    #[error(
+        "the value of cluster_secret {0}. Generate one with `head -c 32 /dev/urandom | base64`, and give it to all nodes"
+    )]
+    GivenSecretUnfit(#[source] InvalidClusterSecret),
+    /// A program has given a cluster secret that no setting uses.
+    #[error(
+        "cluster_secret is given, but initial_cluster is not set, and auto_tls is off. Set one of them, or give no secret"
+    )]
+    GivenSecretUnused,
     /// The configuration names a setting that does not exist.
     #[error("unknown key '{key}', set by {origin}.{} Valid keys: {allowed}", did_you_mean(nearest))]
     UnknownKey {

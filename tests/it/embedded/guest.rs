@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::{env, fs, io};
 
-use aspen::bootstrap::{BootstrapHandle, Builder};
+use aspen::bootstrap::{BootstrapHandle, Builder, ErrorKind};
 use aspen_access::cluster_secret::ClusterSecrets;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Recorder, SharedString, Unit};
 use netlink_sys::protocols::NETLINK_ROUTE;
@@ -16,9 +16,9 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber, span};
 
-use super::{ANY_PORT, Data, client_port, counter, own_process, serving, stop, stored, write};
+use super::{ANY_PORT, Data, client_port, counter, own_process, refusal, serving, stop, stored, write};
 use crate::access::write_secret;
-use crate::support::node::free_tcp_port;
+use crate::support::node::{free_tcp_port, free_udp_port};
 use crate::support::{bearer, eventually};
 
 const SECRET: &str = "the-secret-of-the-cluster-with-32-bytes";
@@ -187,6 +187,44 @@ async fn the_host_gets_log_lines_under_the_targets_of_release_0_1_8() {
     let lines = LINES.lock().unwrap().join("\n");
     assert!(lines.contains("aspen::bootstrap::builder: kv.history_min_age_s has no effect"), "{lines}");
     assert!(lines.contains("aspen::bootstrap::life: the node has ended"), "{lines}");
+}
+
+#[tokio::test]
+async fn a_secret_given_as_a_value_works_like_its_file_and_shows_nowhere() {
+    let Some(dir) = own_process(|_, _| {}) else { return };
+    let log = dir.join("log");
+    let subscriber = tracing_subscriber::fmt().with_max_level(Level::TRACE);
+    subscriber.with_writer(fs::File::create(&log).unwrap()).init();
+    let ports = [free_udp_port(), free_udp_port()];
+    let member = |index: usize| {
+        let builder = Builder::on_disk(dir.join(index.to_string())).set("iroh_addr", ports[index]);
+        builder.set("initial_cluster", format!("{},{}", ports[0], ports[1])).set("network_profile", "wan")
+    };
+    let mut shown = Vec::new();
+    for (builder, part) in [
+        (member(0).cluster_secret(format!("{SECRET} with spaces")), "cluster_secret must be one line"),
+        (member(0).cluster_secret(""), "cluster_secret must be one line"),
+        (Builder::in_memory().cluster_secret(SECRET), "initial_cluster is not set"),
+    ] {
+        let error = refusal(builder).await;
+        assert!(error.kind() == ErrorKind::InvalidSettings && error.to_string().contains(part), "{error}");
+        shown.push(format!("{error} {error:?}"));
+    }
+
+    write_secret(&dir.join("secret"), SECRET);
+    let by_file = member(1).set("cluster_secret_file", dir.join("secret").display()).start().await.unwrap();
+    let builder = member(0).set("cluster_secret_file", "missing").cluster_secret(format!("{SECRET}\r\n"));
+    let node = serving(builder.clone()).await;
+    let bundle = node.client().support_bundle_of(node.addresses().await.unwrap().node_id).await.unwrap();
+    assert!(bundle.to_string().contains("initial_cluster"), "{bundle}");
+    shown.push(format!("{builder:?} {node:?} {bundle}"));
+    stop(&node).await;
+    stop(&by_file).await;
+    shown.push(fs::read_to_string(log).unwrap());
+    assert!(shown.last().unwrap().contains("the node has stopped"));
+    for text in shown {
+        assert_eq!(text.lines().find(|line| line.contains(SECRET)), None);
+    }
 }
 
 #[test]
