@@ -36,7 +36,6 @@
 //! - The cluster loses a member whenever the program crashes or pauses. With `panic = "abort"`, a failed node
 //!   ends the program.
 //! - The handle works on any executor, but its client needs a Tokio runtime whose time is not paused.
-//! - The node reads its settings once. To change them, stop it and start it again.
 //! - Two providers of rustls are linked. A program that relies on the default provider must install one.
 //! - ractor is built with its feature `cluster`, so each message type of the program's own actors needs an
 //!   implementation of `Message`. The other members can reach those actors that support remote messages.
@@ -52,17 +51,26 @@ mod farewell;
 mod handle;
 mod life;
 pub(crate) mod private_dir;
+mod reload;
 
 pub use self::builder::Builder;
 pub use self::error::{Error, ErrorKind};
 pub use self::handle::BootstrapHandle;
 pub(crate) use self::life::Life;
+pub use self::reload::Reloaded;
 
 // Programs rely on these traits, and a new private field or local variable could remove them.
 const _: () = {
     const fn is_shareable<T: Send + Sync + Unpin>() {}
-    is_shareable::<(Builder, BootstrapHandle, Error)>();
+    is_shareable::<(Builder, BootstrapHandle, Error, Reloaded)>();
     let _futures_are_send = |builder: Builder, node: &'static BootstrapHandle| -> Box<dyn Send> {
-        Box::new((builder.start(), node.addresses(), node.ready(), node.stop(), node.ended()))
+        Box::new((
+            node.reload(builder.clone()),
+            builder.start(),
+            node.addresses(),
+            node.ready(),
+            node.stop(),
+            node.ended(),
+        ))
     };
 };

@@ -73,7 +73,7 @@ use self::os::signals::Stop;
 use self::os::systemd::Systemd;
 use self::readiness::Readiness;
 use self::reload::Reload;
-pub use self::reload::SettingsSource;
+pub use self::reload::{ProgramReloads, SettingsSource};
 use self::restart::Restart;
 pub use self::runtime::NodeRuntime;
 pub use self::stage::{Ports, Stage};

@@ -1,4 +1,4 @@
-//! Reloads the settings on SIGHUP. A reload applies:
+//! Reloads the settings, on SIGHUP or when the [program] that embeds the node asks. A reload applies:
 //! - Tokens, clients and certificates.
 //! - The log filter and the leader priority.
 //! - The settings that the node reports to its cluster, such as the list of members.
@@ -10,6 +10,7 @@
 //! shows while the node still serves.
 
 mod findings;
+mod program;
 
 use std::sync::{Arc, Mutex};
 
@@ -28,6 +29,8 @@ use aspen_transport::Dialer;
 use aspen_transport::ticket::join::JoinTicket;
 use tokio::sync::{Notify, watch};
 
+use self::findings::HostKind;
+pub use self::program::ProgramReloads;
 use crate::config::{Config, KEYS, Loaded};
 use crate::declaration::MemberSettings;
 use crate::entry::ticket_of;
@@ -53,6 +56,8 @@ pub struct SettingsSource {
     /// was refused. While this is `Some`, the node reports that it is not ready, so that a deployment does
     /// not proceed.
     pub unapplied: watch::Sender<Option<&'static str>>,
+    /// Takes the outcome of each reload, if a program embeds the node.
+    program: Option<Arc<ProgramReloads>>,
 }
 
 /// The restart reason that is given if a node reloads its settings while it is still waiting to form or join
@@ -66,7 +71,12 @@ const REFUSED: &str = "its last reload was refused, and its log says why";
 impl SettingsSource {
     /// Creates a source whose settings `load` reads.
     pub fn new(load: impl Fn() -> Result<Loaded, anyhow::Error> + Send + Sync + 'static) -> Self {
-        Self { load: Arc::new(load), asked: Arc::default(), unapplied: watch::Sender::new(None) }
+        Self {
+            load: Arc::new(load),
+            asked: Arc::default(),
+            unapplied: watch::Sender::new(None),
+            program: None,
+        }
     }
 
     async fn begin(&self) {
@@ -94,7 +104,20 @@ impl SettingsSource {
         systemd::settings_applied();
     }
 
+    /// Ends a reload that has succeeded. `later` are the settings that still need a restart.
+    fn accept(&self, later: Vec<&'static str>) {
+        self.finish();
+        if let Some(program) = &self.program {
+            program.answer(Ok(later));
+        }
+    }
+
     fn refuse(&self, error: &anyhow::Error) {
+        // A program gets the error, and no later start uses the refused settings. So its node stays ready.
+        if let Some(program) = &self.program {
+            self.finish();
+            return program.answer(Err(error.to_string()));
+        }
         self.unapplied.send_replace(Some(REFUSED));
         metrics::gauge!("aspen_reload_is_refused").set(1.0);
         tracing::error!(
@@ -103,12 +126,12 @@ impl SettingsSource {
         systemd::settings_refused();
     }
 
-    /// Waits for a reload request that finds valid settings, and returns without applying them. A request
-    /// that finds invalid settings is refused, and the wait continues.
+    /// Waits for a reload request that finds valid settings, and returns so that a restart applies them. A
+    /// request that finds invalid settings is refused, and the wait continues.
     pub(super) async fn asked_with_valid_settings(&self) {
         loop {
             self.begin().await;
-            let Err(error) = self.read().await else { return };
+            let Err(error) = self.read().await else { return self.accept(Vec::new()) };
             self.refuse(&error);
         }
     }
@@ -173,7 +196,7 @@ impl Reload {
             self.source.begin().await;
             systemd::reloading();
             match self.read().await.and_then(|read| self.put_in_force(read)) {
-                Ok(()) => self.source.finish(),
+                Ok(later) => self.source.accept(later),
                 Err(error) => self.source.refuse(&error),
             }
             systemd::ready(&self.cluster.status());
@@ -203,14 +226,15 @@ impl Reload {
         let replica = &self.service.replica;
         let own = self.metadata.node_id();
         let node = own.named(replica.name_of(own).as_deref());
-        let skipped = findings::skipped_users(&node, &self.access.declared());
+        let host = if self.source.program.is_some() { HostKind::Program } else { HostKind::Process };
+        let skipped = findings::skipped_users(&node, host, &self.access.declared());
         for Finding { message, action, .. } in replica.findings.set("skipped_users", skipped) {
             tracing::warn!("{message}; {action}");
         }
         let is_refused = *self.source.unapplied.borrow() == Some(REFUSED);
         replica.findings.set(RELOAD_REFUSED, Vec::from_iter(is_refused.then(|| findings::refused(&node))));
         let later = self.awaiting_restart(&lock(&self.in_force));
-        replica.findings.set("restart_needed", Vec::from_iter(findings::restart_needed(&node, &later)));
+        replica.findings.set("restart_needed", Vec::from_iter(findings::restart_needed(&node, host, &later)));
     }
 
     /// Returns the names of the settings in `loaded` that have changed since the start, and that no reload
@@ -234,10 +258,11 @@ impl Reload {
         new.ok().flatten().is_some_and(|new| self.ticket.as_ref() != Some(&new))
     }
 
+    /// Applies the settings, and returns the names of those that still need a restart.
     fn put_in_force(
         &self,
         (access, members, has_new_ticket, loaded): (Configured, MemberSettings, bool, Loaded),
-    ) -> Result<(), anyhow::Error> {
+    ) -> Result<Vec<&'static str>, anyhow::Error> {
         for change in self.access.reload(access)? {
             self.service.audit.note("settings", "reload", &change);
         }
@@ -263,10 +288,11 @@ impl Reload {
             ["peers", "bootstrap", "initial_cluster"].iter().any(|name| changed.contains(name));
         let is_waiting =
             self.cluster.status().state == NodeState::WaitingForInit && !self.metadata.id_was_assigned();
+        let mut later = self.awaiting_restart(&loaded);
         if has_new_ticket || (has_new_list && is_waiting && loaded.config.declares_members()) {
             self.restart.ask(RELOADED);
+            later.clear();
         }
-        let later = self.awaiting_restart(&loaded);
         if later.is_empty() {
             tracing::info!("reloaded the configuration");
         } else {
@@ -276,6 +302,6 @@ impl Reload {
             );
         }
         *in_force = loaded;
-        Ok(())
+        Ok(later)
     }
 }

@@ -5,6 +5,7 @@ mod guest;
 mod lifecycle;
 mod locks;
 mod member;
+mod reload;
 mod start;
 mod testing;
 mod watches;

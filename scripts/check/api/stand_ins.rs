@@ -9,6 +9,7 @@ pub struct HostContext;
 pub struct NodeError;
 pub struct NodeRuntime;
 pub struct Ports;
+pub struct ProgramReloads;
 pub struct SecretKey;
 pub struct SettingsSource;
 pub struct Stage;

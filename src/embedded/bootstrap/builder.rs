@@ -1,6 +1,6 @@
 //! Collects the settings of an embedded node, and starts it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aspen_node::config::{Loaded, Origin, ProgramSettings};
@@ -107,6 +107,18 @@ impl Builder {
         let handle = BootstrapHandle::new(Life::begin(settings, self.within).await?, own_dir);
         handle.life.started().await?;
         Ok(handle)
+    }
+
+    /// Loads the settings for a reload of the node in `data_dir`. That is also the directory of a lone node
+    /// in memory, for which the program names none.
+    pub(super) fn load_again(mut self, data_dir: &Path) -> Result<Loaded, Error> {
+        if let Some(dir) = self.data_dir.take() {
+            self.set_data_dir_first(dir)?;
+        }
+        if self.load()?.origin("data_dir") == Origin::Default {
+            self.set_data_dir_first(data_dir.to_owned())?;
+        }
+        self.load()
     }
 
     fn set_data_dir_first(&mut self, dir: PathBuf) -> Result<(), Error> {

@@ -16,7 +16,7 @@ use aspen_client::Revocations;
 use aspen_node::config::Loaded;
 use aspen_node::logging::LogControl;
 use aspen_node::os::signals::Stop;
-use aspen_node::{HostContext, NodeError, NodeRuntime, Ports, SettingsSource, Stage};
+use aspen_node::{HostContext, NodeError, NodeRuntime, Ports, ProgramReloads, Stage};
 use aspen_store::offline::migration::MigrationError;
 use aspen_store::runtime::{panic_message, threads};
 use tokio::io::DuplexStream;
@@ -51,6 +51,7 @@ static LIVES: Mutex<Vec<Weak<Life>>> = Mutex::new(Vec::new());
 /// The state that a node's handle shares with the thread that starts the node.
 pub(crate) struct Life {
     pub(super) data_dir: PathBuf,
+    reloads: Arc<ProgramReloads>,
     stop: Stop,
     /// Set once the program has asked for a stop that first awaits these revocations.
     stop_after: SetOnce<Revocations>,
@@ -74,6 +75,7 @@ impl Life {
         }
         let life = Arc::new(Self {
             data_dir,
+            reloads: ProgramReloads::new(settings),
             stop: Stop::default(),
             stop_after: SetOnce::new(),
             stage: watch::Sender::default(),
@@ -82,7 +84,7 @@ impl Life {
         let shared = life.clone();
         let live = move || {
             let timers = tokio::runtime::Builder::new_current_thread().enable_time().build();
-            let end = timers.map_err(cannot_start).and_then(|timers| timers.block_on(shared.live(settings)));
+            let end = timers.map_err(cannot_start).and_then(|timers| timers.block_on(shared.live()));
             drop(within);
             if let Err(error) = &end {
                 tracing::error!(target: LOG_TARGET, "the node has ended: {error}");
@@ -94,10 +96,10 @@ impl Life {
         Ok(life)
     }
 
-    async fn live(&self, settings: Loaded) -> Result<(), Error> {
+    async fn live(&self) -> Result<(), Error> {
         let mut failure = None;
         loop {
-            let Some(error) = self.run_once(settings.clone(), failure).await? else { return Ok(()) };
+            let Some(error) = self.run_once(failure).await? else { return Ok(()) };
             failure = match error {
                 NodeError::Restart(_) if !self.is_running() => return Ok(()),
                 NodeError::Migration(MigrationError::Stopped) => return Ok(()),
@@ -111,12 +113,12 @@ impl Life {
 
     /// Runs the node on new threads, and waits until all of them have ended. Returns the node's error, if
     /// any.
-    async fn run_once(&self, settings: Loaded, failure: Option<String>) -> Result<Option<NodeError>, Error> {
+    async fn run_once(&self, failure: Option<String>) -> Result<Option<NodeError>, Error> {
+        let (settings, source) = self.reloads.for_start();
         let transfer_ms = TRANSFER_TIMEOUTS_COUNT * settings.config.raft.election_timeout_max_ms;
         let end_timeout = Duration::from_millis(transfer_ms + END_TIMEOUT_MS);
-        let unchanged = settings.clone();
         let context = HostContext {
-            source: SettingsSource::new(move || Ok(unchanged.clone())),
+            source,
             logs: LogControl::owned_by_program(),
             announce: |_| (),
             stop: self.stop.clone(),
@@ -208,6 +210,16 @@ impl Life {
             // The node's runtime has ended. Wait for the stage to show that, unless it already does.
             self.while_alive(changes.changed()).await?.ok();
         }
+    }
+
+    /// Returns the names of the settings that still need a restart.
+    pub(super) async fn reload(&self, settings: Loaded) -> Result<Vec<&'static str>, Error> {
+        self.while_alive(self.reloads.reload(settings)).await?.map_err(|reason| {
+            let message = format!(
+                "cannot reload the settings: {reason}. The current ones stay in effect; correct the new ones, and reload again"
+            );
+            Error::new(ErrorKind::InvalidSettings, message)
+        })
     }
 
     /// Opens a connection for a client. It fails at once unless the node is up, so that the client knows that

@@ -68,6 +68,11 @@ impl ProgramSettings {
         for (_, path) in loaded.config.paths_mut() {
             *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         }
+        // Forget the settings that have no effect, so that no reload compares them and no bundle shows them.
+        let unused = loaded.config.lacks_client_port.then_some("http_addr");
+        for name in unused.into_iter().chain(["log_filter", "log_format"]) {
+            loaded.values.remove(name);
+        }
         Ok(loaded)
     }
 }

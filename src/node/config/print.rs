@@ -24,8 +24,7 @@ impl Loaded {
                 open_table = table;
                 write!(text, "\n[{table}]\n").expect("writing to a string succeeds");
             }
-            let is_unused = key.name == "http_addr" && self.config.lacks_client_port;
-            match self.values.get(key.name).filter(|_| !is_unused) {
+            match self.values.get(key.name) {
                 Some((value, origin)) => writeln!(text, "{name} = {} # {origin}", toml(&shown(key, value))),
                 None => writeln!(text, "# {name} is not set"),
             }

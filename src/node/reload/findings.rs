@@ -11,6 +11,15 @@ use aspen_service::replica::own_findings::RELOAD_REFUSED;
 /// number is limited because the node includes these findings in every status report.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
+/// What runs the node, and so how an operator reloads or restarts it.
+#[derive(Clone, Copy)]
+pub(super) enum HostKind {
+    /// The process `aspen-node`.
+    Process,
+    /// A program that embeds the node.
+    Program,
+}
+
 /// Builds the `aspen doctor` finding that this node refused its last settings reload. The reason is only
 /// logged and not included here, because it may quote a setting, and every client can read findings.
 pub(super) fn refused(node: &str) -> Finding {
@@ -22,31 +31,36 @@ pub(super) fn refused(node: &str) -> Finding {
 }
 
 /// Builds the finding that a reload has changed `settings`, which the node reads only when it starts.
-pub(super) fn restart_needed(node: &str, settings: &[&str]) -> Option<Finding> {
+pub(super) fn restart_needed(node: &str, host: HostKind, settings: &[&str]) -> Option<Finding> {
     let message = format!(
         "node {node} has changed settings that take effect only after a restart: {}",
         settings.join(", ")
     );
-    let action = "restart it (`systemctl restart aspen`), one member at a time";
+    let action = match host {
+        HostKind::Process => "restart it (`systemctl restart aspen`), one member at a time",
+        HostKind::Program => "restart the program that embeds it, one member at a time",
+    };
     (!settings.is_empty()).then(|| Finding::new(Severity::Warning, "restart_needed", message, action))
 }
 
-pub(super) fn skipped_users(node: &str, declared: &Declared) -> Vec<Finding> {
+pub(super) fn skipped_users(node: &str, host: HostKind, declared: &Declared) -> Vec<Finding> {
     let findings = declared.skipped.iter().take(SKIPPED_USERS_MAX_COUNT).map(|(user, path)| {
         let message = format!(
             "node {node} skips the declared user {user}, because its password_file {} is missing or empty",
             path.display()
         );
-        Finding::new(Severity::Warning, "password_missing", message, password_advice(path))
+        Finding::new(Severity::Warning, "password_missing", message, password_advice(host, path))
     });
     findings.collect()
 }
 
 /// Says how to supply a missing password. A `password_file` without a directory usually names a systemd
 /// credential.
-fn password_advice(path: &Path) -> String {
+fn password_advice(host: HostKind, path: &Path) -> String {
     let name = path.display();
-    let steps = if path.parent() == Some(Path::new("")) {
+    let steps = if matches!(host, HostKind::Program) {
+        "put the password into that file, and have the program that embeds the node reload it".to_owned()
+    } else if path.parent() == Some(Path::new("")) {
         format!(
             "put the password into /etc/credstore/{name}, add `LoadCredential={name}` to the unit (`systemctl edit aspen`), and restart the node. From systemd 254 on, a name that begins with `aspen.password.` needs no such line. Without systemd, write the file {name}, and reload the node"
         )
@@ -62,7 +76,7 @@ mod tests {
 
     #[test]
     fn only_a_credential_that_the_unit_lacks_needs_a_line_there() {
-        let advice = |path| password_advice(Path::new(path));
+        let advice = |path| password_advice(HostKind::Process, Path::new(path));
         assert!(advice("aspen.password.app").contains("`LoadCredential=aspen.password.app`"));
         assert!(!advice("/run/credentials/aspen.service/aspen.password.app").contains("LoadCredential"));
     }

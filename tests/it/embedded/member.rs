@@ -10,6 +10,7 @@ use aspen::model::Role;
 use aspen_node::identity;
 use aspen_store::metadata::Metadata;
 
+use super::reload::reload;
 use super::{ANY_PORT, Data, client_port, counter, in_time, refusal, serving, stop, stored, write};
 use crate::access::write_secret;
 use crate::backup::etcd_snapshot::is_installed;
@@ -145,7 +146,11 @@ async fn a_running_member_repairs_its_corrupt_state_and_its_client_goes_on() {
     // The stop writes a checkpoint, so the file holds the keys.
     stop(&node).await;
 
-    let node = serving(builder.set("storage_options.scrub_interval_s", 1).set("http_addr", ANY_PORT)).await;
+    let builder = builder.set("storage_options.scrub_interval_s", 1).set("http_addr", ANY_PORT);
+    let node = serving(builder.clone()).await;
+    let changed = builder.clone().set("kv.max_txn_ops", 77);
+    assert_eq!(reload(&node, changed.clone()).await, ["kv.max_txn_ops"]);
+    node.reload(changed.clone().set("kv.max_txn_ops", 88).set("secret_key_file", "/")).await.unwrap_err();
     let (client, port) = (node.client().clone(), client_port(&node).await);
     assert_eq!(stored(&client).await, written);
     eventually("the scrub has passed once", async || counter(port, "aspen_scrub_passes_total") > 0).await;
@@ -154,6 +159,10 @@ async fn a_running_member_repairs_its_corrupt_state_and_its_client_goes_on() {
     eventually("the state is set aside", async || dir.join("state.redb.damaged-1").exists()).await;
     settles([1, 2, 3], &processes[0], &node, &mut written).await;
     assert_eq!(stored(&client).await, written);
+
+    println!("phase: the healed node runs with the settings that it accepted last, and reloads again");
+    assert_eq!(reload(&node, changed).await, [""; 0]);
+    assert_eq!(reload(&node, builder).await, ["kv.max_txn_ops"]);
     stop(&node).await;
 }
 

@@ -51,7 +51,7 @@ pub(super) fn all(
             let message = format!(
                 "node {own} declares {items}, which node {other} declares differently or not at all. Both declarations are in force"
             );
-            let action = "give the members the same `users`, `roles` and `auth_enabled`, and reload them (`systemctl reload aspen`)";
+            let action = "give the members the same `users`, `roles` and `auth_enabled`, and reload them";
             findings.push(Finding::new(Severity::Warning, "users_differ", message, action));
         }
     }
@@ -70,7 +70,7 @@ fn of_passwords(own: &str, other: &str, objection: Objection, users: &str) -> Fi
             Severity::Warning,
             "passwords_differ",
             "declares the current one",
-            "give the members the same password files, and reload them (`systemctl reload aspen`)",
+            "give the members the same password files, and reload them",
         ),
         Objection::Down => (
             Severity::Warning,
