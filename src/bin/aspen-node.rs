@@ -187,10 +187,10 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let result = runtime.run(HostContext { logs, announce, stage, stop, settings, source, failure });
     let failure = match &result {
         Err(NodeError::Restart(_)) => None,
-        Err(NodeError::Examine(failure)) => Some(failure),
+        Err(NodeError::Examine(failure)) => Some(failure.to_string()),
         _ => return Ok(result?),
     };
-    let error = program.map_or_else(|error| error, |program| execute_again(&program, failure));
+    let error = program.map_or_else(|error| error, |program| execute_again(&program, failure.as_ref()));
     tracing::warn!("cannot execute this program again: {error}");
     Ok(result?)
 }

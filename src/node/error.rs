@@ -1,9 +1,12 @@
 //! Why a node did not start, or exited.
 
+mod recurrence;
+
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use aspen_access::unix_socket::SocketError;
 use aspen_client::token::HttpTokenError;
 use aspen_membership::entry::Failure;
 use aspen_membership::known::DeclareError;
@@ -120,7 +123,7 @@ pub enum NodeError {
     UnixSocket {
         /// The socket's path.
         path: PathBuf,
-        source: aspen_access::unix_socket::SocketError,
+        source: SocketError,
     },
     /// The node cannot listen on the address for probes and metrics.
     #[error(
@@ -277,10 +280,14 @@ pub enum NodeError {
     #[error("{0}, so it must start again")]
     Restart(&'static str),
     /// The node failed in a way that corrupt data could explain. The host must start the node again, which
-    /// then checks the data directory for corruption. The text describes the failure, and reaches the next
-    /// start as [`crate::HostContext::failure`].
+    /// then checks the data directory for corruption. The failure's text reaches the next start as
+    /// [`crate::HostContext::failure`].
     #[error("{0}")]
-    Examine(String),
+    Examine(Box<Self>),
+    /// The start after a [`Self::Examine`] has failed too. If the node cannot heal, this holds a
+    /// [`Self::TaskFailed`] with the text of the first failure.
+    #[error("{0}")]
+    Examined(Box<Self>),
     /// A supervised task failed while the node ran.
     #[error("{0}")]
     TaskFailed(String),
@@ -311,6 +318,7 @@ impl NodeError {
     pub fn is_in_use(&self) -> bool {
         match self {
             Self::DataDir(DataDirError::InUse { .. }) | Self::Log(OpenLogError::InUse { .. }) => true,
+            Self::UnixSocket { source, .. } => matches!(source, SocketError::InUse),
             Self::Bind(BindError::Socket { kind, .. }) => *kind == ErrorKind::AddrInUse,
             Self::Http { source, .. }
             | Self::ExtraHttp { source, .. }
@@ -331,7 +339,9 @@ impl NodeError {
                 | Self::JoinTicketFile(_)
                 | Self::JoinTicketText { .. }
                 | Self::KeyNotListed { .. }
+                | Self::Metadata(MetadataError::OtherNode { .. } | MetadataError::OtherKey { .. })
                 | Self::PeerAddrUnset { .. }
+                | Self::Raft(RaftStartError::Config(_))
                 | Self::SecretKeyFile(_)
                 | Self::Ticket(_)
                 | Self::Tls(_)

@@ -120,7 +120,7 @@ fn run(context: HostContext, metrics: Metrics) -> LocalBoxFuture<'static, Result
     Box::pin(run_on_raft(context, metrics, readiness).map(move |ended| match ended {
         Err(NodeError::Stopped) => Ok(()),
         Err(error) if config.heals() && error.may_be_corruption(&config.data_dir) => {
-            Err(NodeError::Examine(error.to_string()))
+            Err(NodeError::Examine(Box::new(error)))
         }
         ended => ended,
     }))
@@ -142,8 +142,8 @@ async fn run_on_raft(context: HostContext, metrics: Metrics, readiness: Readines
             return Err(error);
         }
         // The node has already restarted once to examine its data directory, and the start still
-        // failed. Return `TaskFailed`, so that it does not restart and examine the directory again.
-        (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
+        // failed. Return `Examined`, so that it does not restart and examine the directory again.
+        (true, Err(error)) => return Err(NodeError::Examined(Box::new(error))),
         (_, Ok(node)) => node,
     };
     readiness.started(&node.api);

@@ -67,7 +67,7 @@ impl NodeRuntime {
         match ended {
             Err(NodeError::Restart(_)) if asked_to_stop.is_cancelled() => Ok(()),
             Err(NodeError::Examine(failure)) if asked_to_stop.is_cancelled() => {
-                Err(NodeError::TaskFailed(failure))
+                Err(NodeError::TaskFailed(failure.to_string()))
             }
             Err(NodeError::Restart(reason)) => {
                 tracing::info!("{reason}, so it starts again");

@@ -18,12 +18,13 @@ pub struct Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// A setting is invalid, or names a file that cannot be used.
+    /// A setting is invalid, contradicts the data directory, or names a file that cannot be used.
     InvalidSettings,
     /// Another node or program has the data directory or a port.
     InUse,
-    /// The node must not start again before an operator has acted. For example, its directory was removed
-    /// while it ran, and a new start might bootstrap an empty cluster.
+    /// The node must not start again before an operator has acted. A new start would fail in the same way, as
+    /// with corrupt data that cannot heal. Or it could do harm: after the directory was removed, it might
+    /// bootstrap an empty cluster.
     NeedsOperator,
     /// The node has failed, and has given everything back. It may be started again.
     Failed,
@@ -49,6 +50,7 @@ impl Error {
             _ if error.needs_operator() => ErrorKind::NeedsOperator,
             _ if error.is_in_use() => ErrorKind::InUse,
             _ if error.is_in_settings() => ErrorKind::InvalidSettings,
+            _ if error.recurs() => ErrorKind::NeedsOperator,
             _ => ErrorKind::Failed,
         };
         Self::new(kind, error)

@@ -97,14 +97,20 @@ impl Life {
     }
 
     async fn live(&self) -> Result<(), Error> {
-        let mut failure = None;
+        let mut failure: Option<Box<NodeError>> = None;
         loop {
-            let Some(error) = self.run_once(failure).await? else { return Ok(()) };
+            let text = failure.as_ref().map(ToString::to_string);
+            let Some(error) = self.run_once(text).await? else { return Ok(()) };
             failure = match error {
                 NodeError::Restart(_) if !self.is_running() => return Ok(()),
                 NodeError::Migration(MigrationError::Stopped) => return Ok(()),
                 NodeError::Restart(_) => None,
                 NodeError::Examine(failure) if self.is_running() => Some(failure),
+                NodeError::Examined(error) => {
+                    // A node that cannot heal repeats only the text of its first failure, which has the kind.
+                    let first = failure.filter(|_| matches!(*error, NodeError::TaskFailed(_)));
+                    return Err(Error::of_node(&first.unwrap_or(error)));
+                }
                 error => return Err(Error::of_node(&error)),
             };
             self.stage.send_replace(Stage::Starting);

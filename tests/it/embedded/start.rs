@@ -166,6 +166,34 @@ async fn invalid_settings_are_named_and_create_nothing() {
 }
 
 #[tokio::test]
+async fn an_error_that_no_new_start_cures_has_a_kind_that_says_so() {
+    let (dir, mut written) = (tempfile::tempdir().unwrap(), Data::new());
+    let builder = Builder::on_disk(dir.path());
+    let node = serving(builder.clone()).await;
+    for _ in 0..3 {
+        write(node.client(), "key", &mut written).await;
+    }
+    stop(&node).await;
+    let assert_refused = async |builder: Builder, kind, part| {
+        for healing in ["on", "off"] {
+            let error = refusal(builder.clone().set("healing", healing)).await;
+            assert!(error.kind() == kind && error.to_string().contains(part), "{healing}: {error:?}");
+        }
+    };
+    assert_refused(builder.clone().set("node_id", 7), ErrorKind::InvalidSettings, "node_id is 7").await;
+
+    let log = dir.path().join("raft-log/1.segment");
+    let mut corrupt = fs::read(&log).unwrap();
+    let at = corrupt.windows(5).position(|bytes| bytes == b"key/0").unwrap();
+    corrupt[at] ^= 1;
+    fs::write(&log, &corrupt).unwrap();
+    assert_refused(builder.clone(), ErrorKind::NeedsOperator, "is corrupt").await;
+
+    fs::remove_dir_all(dir.path().join("raft-log")).unwrap();
+    assert_refused(builder, ErrorKind::NeedsOperator, "is missing").await;
+}
+
+#[tokio::test]
 async fn a_directory_or_a_port_in_use_is_refused_and_its_user_is_unharmed() {
     let (dir, mut written) = (tempfile::tempdir().unwrap(), Data::new());
     let embedded = serving(Builder::on_disk(dir.path().join("embedded"))).await;
