@@ -32,7 +32,8 @@ use crate::bootstrap::{BootstrapHandle, Builder, Error, ErrorKind, Life};
 /// A cluster for one test. Its members have the IDs 1, 2, 3 and so on, and all of them vote. They have the
 /// `network_profile` `wan`, so a new election takes some seconds.
 ///
-/// Dropping the cluster stops its members, and removes their data.
+/// Dropping the cluster stops its members, blocks for the moment that they need to end, and removes their
+/// data.
 #[derive(Debug)]
 #[must_use = "dropping the cluster stops its members"]
 pub struct Cluster {
@@ -165,6 +166,15 @@ impl Cluster {
         let index = usize::try_from(id).ok().filter(|id| (1..=count).contains(id));
         index.unwrap_or_else(|| panic!("there is no member {id}: the cluster has the members 1 to {count}"))
             - 1
+    }
+}
+
+impl Drop for Cluster {
+    /// A member that still ran would log errors about the removal of its directory. The removal cannot be
+    /// left to the last member either, because the process may exit after this test.
+    fn drop(&mut self) {
+        self.members.iter().for_each(|member| member.handle.life.ask_to_stop_with_cluster());
+        self.members.iter().for_each(|member| member.handle.life.block_until_ended());
     }
 }
 

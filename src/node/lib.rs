@@ -159,6 +159,8 @@ async fn run_on_raft(context: HostContext, metrics: Metrics, readiness: Readines
         () = node.await_stop(&stop) => {
             os::systemd::stopping();
             tokio::select! {
+                biased;
+                () = stop.with_cluster.cancelled() => {}
                 () = node.running.services.transfer.transfer_before_stop() => {}
                 () = tasks_stop.cancelled() => {}
             }

@@ -57,6 +57,7 @@ pub(crate) struct Life {
     stop_after: SetOnce<Revocations>,
     stage: watch::Sender<Stage>,
     end: SetOnce<Result<(), Error>>,
+    thread: Mutex<Option<thread::JoinHandle<()>>>,
 }
 
 impl Life {
@@ -80,6 +81,7 @@ impl Life {
             stop_after: SetOnce::new(),
             stage: watch::Sender::default(),
             end: SetOnce::new(),
+            thread: Mutex::default(),
         });
         let shared = life.clone();
         let live = move || {
@@ -91,7 +93,9 @@ impl Life {
             }
             shared.end.set(end).ok();
         };
-        thread::Builder::new().name("aspen-life".to_owned()).spawn(live).map_err(cannot_start)?;
+        let thread =
+            thread::Builder::new().name("aspen-life".to_owned()).spawn(live).map_err(cannot_start)?;
+        *life.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
         LIVES.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&life));
         Ok(life)
     }
@@ -255,6 +259,19 @@ impl Life {
     /// needs no timer, and may be cancelled.
     pub(super) fn ask_to_stop_after(&self, revocations: &Revocations) {
         self.stop_after.set(revocations.clone()).ok();
+    }
+
+    /// Asks the node to stop without a transfer of its leadership, because all members stop.
+    pub(crate) fn ask_to_stop_with_cluster(&self) {
+        self.stop.with_cluster.cancel();
+    }
+
+    /// Blocks until the node has ended, or counts as stuck. It needs no runtime.
+    pub(crate) fn block_until_ended(&self) {
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(thread) = thread {
+            thread.join().ok();
+        }
     }
 
     /// Whether the node has neither ended nor been asked to stop.

@@ -29,12 +29,16 @@ pub struct Stop {
     /// Cancelled when the node must begin to shut down immediately, without waiting for other voters to
     /// finish restarting. Cancelling this token also cancels `asked`.
     pub now: CancellationToken,
+    /// Cancelled when all members stop together, so that a leader has no successor to wait for. Cancelling
+    /// this token also cancels `now`.
+    pub with_cluster: CancellationToken,
 }
 
 impl Default for Stop {
     fn default() -> Self {
-        let now = CancellationToken::new();
-        Self { asked: now.child_token(), now }
+        let with_cluster = CancellationToken::new();
+        let now = with_cluster.child_token();
+        Self { asked: now.child_token(), now, with_cluster }
     }
 }
 

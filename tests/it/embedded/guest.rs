@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::{env, fs, io};
 
 use aspen::bootstrap::{BootstrapHandle, Builder, ErrorKind};
+use aspen::testing::Cluster;
 use aspen_access::cluster_secret::ClusterSecrets;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Recorder, SharedString, Unit};
 use netlink_sys::protocols::NETLINK_ROUTE;
@@ -16,7 +17,9 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber, span};
 
-use super::{ANY_PORT, Data, client_port, counter, own_process, refusal, serving, stop, stored, write};
+use super::{
+    ANY_PORT, Data, client_port, counter, in_time, own_process, refusal, serving, stop, stored, write,
+};
 use crate::access::write_secret;
 use crate::support::node::{free_tcp_port, free_udp_port};
 use crate::support::{bearer, eventually};
@@ -224,6 +227,35 @@ async fn a_secret_given_as_a_value_works_like_its_file_and_shows_nowhere() {
     assert!(shown.last().unwrap().contains("the node has stopped"));
     for text in shown {
         assert_eq!(text.lines().find(|line| line.contains(SECRET)), None);
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_test_cluster_ends_in_silence_and_leaves_no_file() {
+    let Some(dir) = own_process(|command, dir| {
+        command.env("TMPDIR", dir);
+    }) else {
+        return;
+    };
+    let log = dir.join("log");
+    // This is the filter that the manual suggests.
+    let filter =
+        include_str!("../../../docs/embedding.md").lines().find(|line| line.starts_with("warn,aspen="));
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter.unwrap());
+    subscriber.with_writer(fs::File::create(&log).unwrap()).init();
+    for count in [1, 3] {
+        let cluster = in_time(Cluster::start(count)).await.unwrap();
+        let _lock = cluster.client().lock("leader", 600).await.unwrap();
+        let before = fs::read_to_string(&log).unwrap().len();
+        drop(cluster);
+        let lines = fs::read_to_string(&log).unwrap().split_off(before);
+        assert_eq!(lines.matches("the node has stopped").count() as u64, count, "{lines}");
+        // A member may dial another in the instant between their stops.
+        let is_problem = |line: &&str| {
+            line.contains("ERROR") || line.contains("WARN") && !line.contains("cannot be reached")
+        };
+        assert_eq!(lines.lines().find(is_problem), None);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "only the log is left");
     }
 }
 
