@@ -39,7 +39,9 @@ impl Actor for Greeter {
 
 /// Returns the greeter's answer.
 pub async fn run() -> anyhow::Result<String> {
-    Actor::spawn(Some("greeter".to_owned()), Greeter, ()).await?;
+    // A session carries only actors that are named like a node's control actor.
+    let name = ActorName::released(NodeId(1_000)).to_string();
+    Actor::spawn(Some(name.clone()), Greeter, ()).await?;
     let one = NodeServerHandle::start(NodeId(1), 0, &ActorName::released(NodeId(1))).await?;
     let two = NodeServerHandle::start(NodeId(2), 0, &ActorName::released(NodeId(2))).await?;
 
@@ -50,8 +52,7 @@ pub async fn run() -> anyhow::Result<String> {
         two.attach(NodeId(1), ByteStream(far), Side::Acceptor),
     )?;
 
-    let greeter: ActorRef<GreeterMessage> =
-        one.actor(NodeId(2), "greeter").context("node 2 has no greeter")?;
+    let greeter: ActorRef<GreeterMessage> = one.actor(NodeId(2), &name).context("node 2 has no greeter")?;
     let answer = ractor::call_t!(greeter, GreeterMessage::Greet, 5_000, "node 1".to_owned());
     answer.map_err(|error| anyhow::anyhow!("the greeter did not answer: {error}"))
 }

@@ -59,6 +59,14 @@ impl ActorName {
         Self::released(node_id)
     }
 
+    /// Whether `name` has the form of [`Self::released`] or of [`Self::unique`].
+    pub(crate) fn is_of_a_node(name: &str) -> bool {
+        let Some(rest) = name.strip_prefix("control-") else { return false };
+        let is_boot = |boot: &str| boot.len() == 16 && u64::from_str_radix(boot, 16).is_ok();
+        let id = rest.split_once('-').filter(|(_, boot)| is_boot(boot)).map_or(rest, |(id, _)| id);
+        id.parse::<u64>().is_ok()
+    }
+
     /// Appends this name to the name of a node server.
     pub(crate) fn state_in(&self, server_name: &str) -> String {
         format!("{server_name}{SEPARATOR}{self}")

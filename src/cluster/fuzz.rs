@@ -10,6 +10,7 @@ use ractor::BytesConvertable;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::announcements;
 use super::hashes::HashCall;
 use super::hashes::chunk::{Chunk, Hashed};
 use super::messages::{AgentAnswer, Json, LeaderAnswer, LeaderCall};
@@ -31,6 +32,7 @@ pub fn wire_agent(input: &[u8]) -> bool {
         b'f' => survives::<Setup>(bytes),
         b't' => survives::<TopForm>(bytes),
         b'o' => survives::<Option<TopReplyForm>>(bytes),
+        b'n' => announcements::retain(bytes.to_vec(), &mut [1].into()).is_some(),
         b'r' => {
             let delta = Json::<Delta>::from_bytes(bytes.to_vec()).0;
             survives::<Delta>(bytes) && delta.is_ok_and(|delta| delta.apply(&mut None).is_some())
@@ -67,6 +69,7 @@ pub fn agent_seeds() -> Seeds {
         ("hashed", of(b'd', Some(Hashed::default()))),
         ("chain", br#"b{"arrived_ms":2,"restorable_ms":1}"#.to_vec()),
         ("delta", br#"r[{"id":1,"text":"a,bc"},[[1,1,"d"]]]"#.to_vec()),
+        ("announcement", b"n\x1a\x11\x0a\x0f\x0a\x0d\x08\x01\x12\x09control-1".to_vec()),
         ("refusal", of(b'l', LeaderAnswer::Err(ClusterError::ChangeInProgress))),
     ]
 }

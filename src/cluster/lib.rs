@@ -12,6 +12,7 @@
 pub mod actor_name;
 pub mod agent;
 pub mod agents;
+mod announcements;
 mod bundle;
 mod clocks;
 pub mod comparison;

@@ -8,6 +8,7 @@
 //!   listener, so that listener is bound to loopback and closed before `start` returns. Any session that came
 //!   through it meanwhile is killed.
 //! - The server never dials by itself.
+//! - A session announces only actors that have an [`ActorName`].
 //! - The server's name is unique to this process, so a session with a restarted peer is never mistaken for a
 //!   duplicate of an old session.
 //! - A new session with a node replaces the older one. It is ready within `SESSION_READY_TIMEOUT_MS`, or is
@@ -23,6 +24,7 @@ use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream, NodeServer, NodeServe
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::actor_name::ActorName;
+use super::announcements;
 use super::messages::ANSWER_MAX_BYTES;
 pub use super::sessions::Session;
 use super::sessions::{Sessions, Subscription};
@@ -175,7 +177,7 @@ fn proxy<M: Message>(session: &ActorCell, name: &str) -> Option<ActorRef<M>> {
         .map(ActorRef::from)
 }
 
-/// A stream with a unique label, by which its session is identified later.
+/// A stream with a unique label, by which its session is identified later. It carries only control actors.
 struct Labelled {
     stream: Box<dyn ClusterBidiStream>,
     label: String,
@@ -183,7 +185,7 @@ struct Labelled {
 
 impl ClusterBidiStream for Labelled {
     fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
-        self.stream.split()
+        announcements::filter(self.stream.split(), FRAME_MAX_BYTES)
     }
 
     fn peer_label(&self) -> Option<String> {

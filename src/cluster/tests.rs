@@ -4,6 +4,7 @@
 //! `tests/it/operations/actors.rs` runs real nodes.
 
 mod doctor;
+mod host_actors;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
