@@ -1,8 +1,11 @@
 //! A service of which three copies form one replicated store, with nothing else to deploy.
 //!
 //! ```text
-//! cargo run --example replicated -- DATA_DIR SETTINGS_FILE
+//! cargo run --example replicated -- [DATA_DIR SETTINGS_FILE] [store COMMAND...]
 //! ```
+//!
+//! The defaults are `data` and `settings.toml`. With `store`, it runs one of the operator's commands instead
+//! of a copy, as in `replicated store doctor`. That needs the feature `commands` of `aspen-embedded`.
 //!
 //! The settings are those of `aspen-node`. On one machine, the copies differ only in `iroh_addr`:
 //!
@@ -43,11 +46,18 @@ pub async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<(), Box<dyn Error>> {
-    let mut arguments = std::env::args_os().skip(1);
-    let (Some(dir), Some(settings)) = (arguments.next(), arguments.next()) else {
-        return Err("usage: replicated DATA_DIR SETTINGS_FILE".into());
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let mut parts = arguments.splitn(2, |word| word == "store");
+    let (dir, settings, name) = match parts.next().unwrap_or_default() {
+        [] => ("data", "settings.toml", "replicated store".to_owned()),
+        [dir, settings, ..] => (&**dir, &**settings, format!("replicated {dir} {settings} store")),
+        [_] => return Err("usage: replicated [DATA_DIR SETTINGS_FILE] [store COMMAND...]".into()),
     };
-    let node = Builder::on_disk(dir).config_file(settings).start().await?;
+    let builder = Builder::on_disk(dir).config_file(settings).command_socket();
+    if let Some(command) = parts.next() {
+        builder.run_command(&name, command);
+    }
+    let node = builder.start().await?;
     tokio::select! {
         served = serve(node.client()) => served?,
         // A node that fails leaves its host running. This service is of no use without its node.

@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aspen_client::unix_socket::ShortPath;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::task::spawn_blocking;
@@ -68,6 +69,14 @@ pub enum SocketError {
     /// Another system call failed, for example because the directory is missing.
     #[error("{0}; check that its directory exists, and that the node's user may write there")]
     Io(#[from] io::Error),
+}
+
+impl SocketError {
+    /// Returns the message without its advice, which is about the setting `unix_socket`.
+    pub fn cause(&self) -> String {
+        let message = self.to_string();
+        message.rsplit_once("; ").map_or(&*message, |(cause, _)| cause).to_owned()
+    }
 }
 
 impl SocketFile {
@@ -136,7 +145,7 @@ impl SocketFile {
         let Settings { path, mode, gid } = &settings;
         remove_stale(path)?;
         let socket = UnixSocket::new_stream()?;
-        socket.bind(path)?;
+        socket.bind(&ShortPath::of(path)?.path)?;
         let file = fs::symlink_metadata(path)?;
         // Call `lchown` only if the group differs: the systemd unit forbids the call even if it changes
         // nothing.
@@ -172,7 +181,8 @@ fn remove_stale(path: &Path) -> Result<(), SocketError> {
     }
     let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     probe.set_nonblocking(true)?;
-    match probe.connect(&SockAddr::unix(path)?) {
+    let short = ShortPath::of(path)?;
+    match probe.connect(&SockAddr::unix(&short.path)?) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(fs::remove_file(path)?),
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error.into()),
         _ => Err(SocketError::InUse),

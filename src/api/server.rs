@@ -255,7 +255,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
 async fn serve_in(slot: ConnectionSlot, origin: Option<Origin>, stream: Accepted, server: Arc<Server>) {
     let caller = match &stream {
         Accepted::Tcp(tcp) | Accepted::PlainTcp(tcp) => configure(tcp).and_then(|()| SocketOwner::of(tcp)),
-        Accepted::Unix(unix) => SocketOwner::of_unix(unix),
+        Accepted::Unix(unix) | Accepted::Private(unix) => SocketOwner::of_unix(unix),
         Accepted::InProcess(_) => Ok(SocketOwner::this_process()),
     };
     let caller = match caller {
@@ -293,6 +293,10 @@ async fn serve_socket(stream: Accepted, mut known: Connection, server: &Server) 
         (Accepted::Tcp(stream) | Accepted::PlainTcp(stream), _) => {
             let (read, write) = stream.into_split();
             ((Box::new(read), Box::new(write)), Channel::Plain)
+        }
+        (Accepted::Private(stream), _) => {
+            let (read, write) = stream.into_split();
+            ((Box::new(read), Box::new(write)), Channel::Private)
         }
         (Accepted::Unix(stream), _) => {
             let (read, write) = stream.into_split();

@@ -2,8 +2,8 @@
 //! binaries, and keeps the paths that released programs use.
 //!
 //! To run a node inside a new program, depend on `aspen-embedded`. It has the same [`bootstrap`],
-//! [`testing`], [`client`] and [`model`], and does not compile the command line. A program that only talks to
-//! a cluster should depend on `aspen-client`.
+//! [`testing`], [`client`] and [`model`], and compiles the command line only with its feature `commands`. A
+//! program that only talks to a cluster should depend on `aspen-client`.
 //!
 //! The modules [`kv`], [`transport`], [`config`] and [`limits`] are the client API of release 0.1.0, for
 //! programs that were written against it.

@@ -4,29 +4,25 @@
 
 #![deny(missing_docs)]
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 
 use aspen_access::open_files;
-use aspen_client::{home, printable};
+use aspen_client::home;
 use aspen_node::config::etcd::advice;
-use aspen_node::config::flags::{Command, DataDirFlags, Flags};
+use aspen_node::config::flags::{DataDirFlags, Flags};
 use aspen_node::config::{Config, Loaded, Sources, configured_data_dir, validate_peer};
+use aspen_node::offline::Host;
+use aspen_node::offline::command::{FAILED, Program, REFUSED, print_result, shown};
 use aspen_node::os::signals::{Signals, Stop};
 use aspen_node::os::{malloc, systemd};
-use aspen_node::{
-    Banner, HostContext, NodeError, NodeRuntime, SettingsSource, check_start, identity, logging, offline,
-};
+use aspen_node::{Banner, HostContext, NodeError, NodeRuntime, SettingsSource, check_start, logging};
 use aspen_transport::network::endpoint::netwatch;
 use tokio::sync::watch;
 
-const FAILED: u8 = 1;
-
-/// The exit code for failures that a restart cannot fix, such as invalid flags or settings, or a lost data
-/// directory. The service manager must not restart a node that exits with this code.
-const REFUSED: u8 = 2;
+const PROGRAM: Program = Program { name: "aspen-node", host: Host::AspenNode, reword: str::to_owned };
 
 /// The environment variable in which a failed node passes its error to the new process, when it restarts
 /// itself by executing this binary again. If it is set, the new process checks the data directory.
@@ -35,48 +31,29 @@ const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 fn main() -> ExitCode {
     let refusals = advice::refusals(std::env::args_os().skip(1));
     if !refusals.is_empty() {
-        refusals.into_iter().for_each(|refusal| print_error(&anyhow::Error::msg(refusal)));
+        refusals.into_iter().for_each(|refusal| PROGRAM.print_error(&refusal));
         return ExitCode::from(REFUSED);
     }
     let flags: Flags = aspen_cli::parse();
-    match &flags.command {
-        Some(Command::Keygen { out }) => return keygen(&home::expand(out.clone())),
-        Some(Command::Verify { data_dir, json }) => {
-            return run_offline(data_dir, |dir| offline::verify(dir, *json));
-        }
-        Some(Command::Repair { data_dir, dry_run }) => {
-            return run_offline(data_dir, |dir| offline::repair(dir, *dry_run));
-        }
-        Some(Command::Recover { data_dir, yes }) => {
-            return run_offline(data_dir, |dir| offline::recover(dir, *yes));
-        }
-        Some(Command::Resume { data_dir }) => {
-            return run_offline(data_dir, offline::resume);
-        }
-        None => {}
+    if let Some(command) = &flags.command {
+        return PROGRAM.run(command, data_dir).into();
     }
     Signals::defer_reload();
     let loaded = match load(&flags) {
         Ok(loaded) => loaded,
-        Err(error) => {
-            print_error(&error);
-            return ExitCode::from(REFUSED);
-        }
+        Err(error) => return PROGRAM.fail(&error, REFUSED).into(),
     };
     if flags.print_config || flags.check_config {
         for warning in loaded.warning().into_iter().chain(loaded.config.warnings()) {
-            print_error(&anyhow::Error::msg(warning));
+            PROGRAM.print_error(&warning);
         }
         if flags.check_config {
             match check_start(&loaded.config) {
-                Ok(warnings) => warnings.into_iter().for_each(|text| print_error(&anyhow::Error::msg(text))),
-                Err(error) => {
-                    print_error(&error.into());
-                    return ExitCode::from(REFUSED);
-                }
+                Ok(warnings) => warnings.into_iter().for_each(|text| PROGRAM.print_error(&text)),
+                Err(error) => return PROGRAM.fail(&error, REFUSED).into(),
             }
         }
-        return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() });
+        return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() }).into();
     }
     // Record whether all configured TLS files exist and are not empty. A missing or empty file may still be
     // written later, for example by an ACME client. So in that case, a TLS error gets an exit code that
@@ -110,16 +87,6 @@ fn load(flags: &Flags) -> anyhow::Result<Loaded> {
     Ok(Config::load(&Sources { flags, environment: std::env::vars_os().collect(), validate_peer })?)
 }
 
-fn keygen(out: &Path) -> ExitCode {
-    match identity::keygen(out) {
-        Ok(public_key) => print_result(&public_key.to_string()),
-        Err(error) => {
-            print_error(&error.into());
-            ExitCode::FAILURE
-        }
-    }
-}
-
 fn data_dir(flags: &DataDirFlags) -> anyhow::Result<PathBuf> {
     let default = PathBuf::from("./aspen-data");
     let (None, Some(file)) = (&flags.data_dir, &flags.config) else {
@@ -133,31 +100,6 @@ fn data_dir(flags: &DataDirFlags) -> anyhow::Result<PathBuf> {
             "{} sets no data_dir, and ./aspen-data does not exist. Pass --data-dir, which is /var/lib/private/aspen for the systemd unit",
             file.display()
         ),
-    }
-}
-
-/// Runs an operation on a stopped node's directory, and prints its result.
-fn run_offline(
-    flags: &DataDirFlags,
-    operation: impl FnOnce(&Path) -> Result<offline::Outcome, offline::OfflineError>,
-) -> ExitCode {
-    let dir = match data_dir(flags) {
-        Ok(dir) => home::expand(dir),
-        Err(error) => {
-            print_error(&error);
-            return ExitCode::from(REFUSED);
-        }
-    };
-    match operation(&dir) {
-        Ok(offline::Outcome { text, is_healthy }) => match print_result(&text) {
-            ExitCode::SUCCESS if !is_healthy => ExitCode::FAILURE,
-            printed => printed,
-        },
-        Err(error) => {
-            let code = if error.is_refusal() { ExitCode::from(REFUSED) } else { ExitCode::FAILURE };
-            print_error(&error.into());
-            code
-        }
     }
 }
 
@@ -217,24 +159,4 @@ fn announce(banner: &Banner) {
     // to stop.
     write!(std::io::stdout().lock(), "{}", shown(banner)).ok();
     tracing::info!(node_id = %banner.peer.node_id, http_addr = %banner.http_addr, "the node is up: {}", banner.status.detail);
-}
-
-fn print_result(text: &str) -> ExitCode {
-    let text = if std::io::stdout().is_terminal() { printable::lines(text) } else { text.to_owned() };
-    match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(_) => ExitCode::FAILURE,
-    }
-}
-
-fn print_error(error: &anyhow::Error) {
-    writeln!(std::io::stderr().lock(), "aspen-node: {}", shown(error)).ok();
-}
-
-/// Makes a message safe to print outside the log, by hiding passwords and control characters. Line breaks are
-/// kept.
-fn shown(message: &impl ToString) -> String {
-    printable::lines(&printable::without_passwords(&printable::without_passwords_of_arguments(
-        &message.to_string(),
-    )))
 }

@@ -45,7 +45,7 @@ pub use self::users::{Access, AccountArgs, AuthCommand, PermittedKeys, RoleComma
 
 /// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
-#[command(name = "aspen", version, help_template = crate::help::template(), after_help = AFTER_HELP)]
+#[command(name = "aspen", version, help_template = crate::help::template(crate::help::COMMANDS), after_help = AFTER_HELP)]
 pub struct Cli {
     /// The flags that every command takes.
     #[command(flatten)]
@@ -137,7 +137,7 @@ pub struct Globals {
     pub timeout: Option<Duration>,
 }
 
-const AFTER_HELP: &str = "\
+pub(crate) const AFTER_HELP: &str = "\
 Run aspen without a command on a terminal to start an interactive shell with completion and history.
 
 A TIME is a number of seconds, or has the units ms, s, m, h or d, as in 1h30m.
@@ -343,6 +343,23 @@ impl Command {
             Self::Restore(args) => args.output.is_none(),
             _ => true,
         }
+    }
+
+    /// Whether this command's results have no keys and no values, so that the advice in them can be reworded.
+    pub(super) fn prints_report(&self) -> bool {
+        matches!(
+            self,
+            Self::Status
+                | Self::Doctor
+                | Self::Member(_)
+                | Self::Node(_)
+                | Self::Peer(_)
+                | Self::Init { .. }
+                | Self::Ticket { .. }
+                | Self::Upgrade { .. }
+                | Self::Backup(_)
+                | Self::Auth(_)
+        )
     }
 
     /// Whether this command can delete keys, history, members or credentials of the cluster. Such a command

@@ -3,6 +3,8 @@
 //! clap has no groups of commands. Its own wrapping would break the examples, and leave the paragraphs
 //! ragged.
 
+use crate::host;
+
 /// The width of a terminal that has not been resized.
 const WIDTH_COLUMNS: usize = 80;
 
@@ -69,9 +71,9 @@ Other commands:
   completion  Print a completion script for your shell
   help        Show the details and the options of a command";
 
-/// Returns clap's template for `aspen --help`.
-pub(super) fn template() -> String {
-    ["{about}", "{usage-heading} {usage}", COMMANDS, "Global options:\n{options}{after-help}"].join("\n\n")
+/// Returns clap's template for `aspen --help`, with this list of commands.
+pub(super) fn template(commands: &str) -> String {
+    ["{about}", "{usage-heading} {usage}", commands, "Global options:\n{options}{after-help}"].join("\n\n")
 }
 
 /// Wraps the help that clap has rendered. Examples continue after a backslash, so that they can be pasted.
@@ -80,7 +82,9 @@ pub(super) fn fit(help: &str) -> Vec<String> {
     let mut fitted = Vec::new();
     let mut lines = help.lines().peekable();
     while let Some(line) = lines.next() {
-        let is_example = ["  aspen ", "  aspen-node "].iter().any(|start| line.starts_with(start));
+        let is_example = [host::command_name(), "aspen-node"]
+            .iter()
+            .any(|program| line.starts_with(&format!("  {program} ")));
         if line.starts_with("    \"") || width(line) <= WIDTH_COLUMNS {
             fitted.push(line.to_owned());
         } else if is_example {

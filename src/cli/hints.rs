@@ -13,6 +13,7 @@ use clap::Parser;
 use clap::error::ErrorKind;
 
 use super::args::{Cli, Globals};
+use crate::host;
 
 /// Commands that are suggested without the user's connection flags, such as `--addr`, because each is meant
 /// for another node or another user. They do get `--context`: without it, they would change the cluster of
@@ -109,7 +110,8 @@ impl Reach {
 
     /// Builds the shell command line that runs `aspen` with the user's connection flags and then `command`.
     pub(super) fn aspen(&self, command: &Words) -> String {
-        self.program_except(&[]).then(command.as_slice()).to_string()
+        let line = self.program_except(&[]).then(command.as_slice()).to_string();
+        line.replacen("aspen", host::command_name(), 1)
     }
 
     /// Adds the user's connection flags, such as `--addr`, to the `aspen` commands that `message` suggests in

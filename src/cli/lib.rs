@@ -24,10 +24,12 @@ mod etcdctl;
 mod help;
 mod hints;
 mod history;
+mod host;
 mod import;
 mod job;
 mod kv;
 mod lease;
+pub mod lent;
 mod local_node;
 mod lock;
 mod lost_members;
@@ -40,6 +42,7 @@ mod output;
 mod password;
 mod past;
 mod peers;
+mod process;
 mod read;
 mod restore;
 mod rotate;
@@ -64,6 +67,7 @@ pub use args::{Cli, Command, Globals};
 pub use colour::Colours;
 pub use error::Exit;
 pub use output::Terminal;
+pub use process::on_terminal;
 pub use shell::Shell;
 pub use usage::{parse, parse_with_hints};
 
@@ -92,10 +96,11 @@ pub fn run(
 }
 
 async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Terminal<'_>) -> Exit {
-    let Terminal { stdin, stdout, stderr, is_interactive, colours } = terminal;
+    let Terminal { stdin, stdout, stderr, is_interactive, colours, .. } = terminal;
     let on_closed_pipe = OnClosedPipe::of(&cli.command);
     let mut stdout = Stdout { stream: stdout, on_closed_pipe };
-    let mut terminal = Terminal { stdin, stdout: &mut stdout, stderr, is_interactive, colours };
+    let shows_report = cli.command.prints_report();
+    let mut terminal = Terminal { stdin, stdout: &mut stdout, stderr, is_interactive, colours, shows_report };
     let json = cli.globals.json;
     let selected = match &cli.command {
         Command::Context(_) => Ok(()),

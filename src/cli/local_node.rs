@@ -1,5 +1,8 @@
 //! Reads the settings file of the node on this machine, to find the node's client port, its token and its CA.
 //!
+//! If a host lends out the command, the node is the host's, and no file or credential of another node is
+//! read.
+//!
 //! A file that cannot be used stops no command, because the command may not need it. If the command then
 //! fails, the error names that file ([`LocalNode::problem`]).
 
@@ -18,6 +21,7 @@ use aspen_transport::secret_file;
 use serde::Deserialize;
 
 use self::error::LocalNodeError;
+use crate::host::{self, HostNode};
 
 /// The directory with the credentials of `aspen.service` while that unit runs. The path is the same wherever
 /// the original files are kept. Only root can read the credentials.
@@ -49,6 +53,14 @@ pub(super) struct LocalNode {
 impl LocalNode {
     /// Reads the node's settings. A machine without a settings file has the default settings.
     pub fn find() -> Result<Self, LocalNodeError> {
+        if let Some(HostNode { http_token_file, cluster_secret_file, auto_tls, .. }) = host::node() {
+            return Ok(Self {
+                http_token_file: http_token_file.clone(),
+                cluster_secret_file: cluster_secret_file.clone(),
+                auto_tls: *auto_tls,
+                ..Self::default()
+            });
+        }
         let path = Self::settings_file();
         if Self::is_of_unit() && path.try_exists().is_ok_and(|exists| !exists) {
             return Ok(Self::default());
@@ -59,7 +71,7 @@ impl LocalNode {
     /// Whether the local node is the one that systemd runs as `aspen.service`, judging by the path of its
     /// settings file.
     pub fn is_of_unit() -> bool {
-        Self::settings_file() == Path::new(SETTINGS_FILE)
+        !host::is_lending() && Self::settings_file() == Path::new(SETTINGS_FILE)
     }
 
     fn settings_file() -> PathBuf {
@@ -100,6 +112,9 @@ impl LocalNode {
 
     /// Reads the node's cluster secret.
     pub fn secrets(&self) -> Result<ClusterSecrets, LocalNodeError> {
+        if let Some(secrets) = host::node().and_then(|node| (node.read_secrets)()) {
+            return Ok(secrets);
+        }
         let path = self.cluster_secret_file.clone().or_else(|| credential(SECRET_CREDENTIAL));
         read_secret(&usable(path.ok_or(LocalNodeError::NoSecret)?)?)
     }
@@ -194,7 +209,7 @@ fn credential(name: &str) -> Option<PathBuf> {
 
 /// Returns the start of the paths of this process's own credentials, if systemd has given it any.
 fn own_credentials() -> Option<String> {
-    env::var("CREDENTIALS_DIRECTORY").ok().map(|directory| directory + "/")
+    env::var("CREDENTIALS_DIRECTORY").ok().filter(|_| !host::is_lending()).map(|directory| directory + "/")
 }
 
 fn has_secret(start: &str) -> bool {

@@ -20,6 +20,7 @@ use serde::Serialize;
 use super::colour::{BAD, Colours, STRONG};
 use super::error::CliError;
 use crate::hints::Reach;
+use crate::host;
 
 /// Maximum number of a value's characters that a table cell shows. A longer value is truncated.
 const CELL_MAX_CHARS: usize = 60;
@@ -36,6 +37,8 @@ pub struct Terminal<'a> {
     pub is_interactive: bool,
     /// Which streams show colours.
     pub colours: Colours,
+    /// Whether the results are a report, which has advice, and neither keys nor values.
+    pub shows_report: bool,
 }
 
 impl Terminal<'_> {
@@ -75,13 +78,14 @@ impl Terminal<'_> {
     }
 
     fn shown(&self, text: &str) -> String {
-        if self.is_interactive { printable::line(text) } else { text.to_owned() }
+        let text = if self.shows_report { host::reword(text) } else { text.to_owned() };
+        if self.is_interactive { printable::line(&text) } else { text }
     }
 
     /// Prints a note to the standard error, with any passwords hidden. With `--json`, the note is a line of
     /// JSON.
     pub(super) fn note(&mut self, text: &str) {
-        self.note_with_keys(&printable::without_passwords(text));
+        self.note_with_keys(&host::reword(&printable::without_passwords(text)));
     }
 
     /// Like `note`, but does not hide passwords. Use it for a note that suggests a command to paste, in which
@@ -90,7 +94,7 @@ impl Terminal<'_> {
         let line = if self.is_json() {
             printable::json(&serde_json::json!({ "note": text }).to_string())
         } else {
-            format!("aspen: {}", printable::line(text))
+            format!("{}: {}", host::command_name(), printable::line(text))
         };
         writeln!(self.stderr, "{line}").ok();
     }
@@ -113,6 +117,7 @@ impl Terminal<'_> {
     /// Prints JSON without a line end.
     pub(super) fn json_element(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string(value).expect("what is printed is JSON");
+        let text = if self.shows_report { host::reword_json(&text) } else { text };
         let text = if self.is_interactive { printable::json(&text) } else { text };
         Ok(self.stdout.write_all(text.as_bytes())?)
     }
@@ -143,14 +148,15 @@ impl Terminal<'_> {
     /// be reported.
     pub(super) fn print_error(&mut self, error: &CliError, reach: &Reach) {
         let mut body = error.body();
-        let shown = |text: &str| printable::without_passwords_of_arguments(&reach.complete(text));
+        let shown =
+            |text: &str| host::reword(&printable::without_passwords_of_arguments(&reach.complete(text)));
         (body.message, body.action) = (shown(&body.message), shown(&body.action));
         if self.is_json() {
             let text = serde_json::to_string(&ErrorForm { error: body }).expect("an error is JSON");
             writeln!(self.stderr, "{}", printable::json_message(&text)).ok();
         } else {
             let message = printable::message(&shown(&error.to_string()));
-            let message = self.colours.err(BAD, &format!("aspen: {message}"));
+            let message = self.colours.err(BAD, &format!("{}: {message}", host::command_name()));
             writeln!(self.stderr, "{message}\n  {}", printable::message(&body.action)).ok();
         }
     }

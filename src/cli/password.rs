@@ -8,13 +8,14 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aspen_access::declared::{self, Password};
-use aspen_client::environment::{Environment, PasswordFileError};
+use aspen_client::environment::PasswordFileError;
 use aspen_client::{printable, text};
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
 
 use crate::args::{AccountArgs, Globals, PutArgs};
 use crate::error::CliError;
 use crate::error::password::PasswordError;
+use crate::host;
 use crate::kv::read_input;
 use crate::output::Terminal;
 
@@ -28,7 +29,7 @@ const TYPED_LINE_BYTES: usize = 4096;
 /// Returns the user name and password to log in with, or `None` if no user was named. The password comes from
 /// a file, an environment variable or a prompt, in that order.
 pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
-    let environment = Environment::of_process();
+    let environment = host::environment();
     let of_variable =
         || environment.user(globals.token_file.as_deref()).filter(|_| !globals.ignores_variables());
     let user = match globals.user.clone().or_else(of_variable) {
@@ -62,14 +63,14 @@ pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
     let is_ignored = globals.user.is_none()
         && !globals.ignores_variables()
         && globals.token_file.is_some()
-        && Environment::of_process().user(None).is_some();
+        && host::environment().user(None).is_some();
     is_ignored.then_some(
         "ASPEN_USER is ignored, and the command has the permissions of the token in --token-file or ASPEN_TOKEN_FILE. To log in instead, pass --user NAME",
     )
 }
 
 fn file_of(globals: &Globals) -> Option<PathBuf> {
-    globals.password_file.clone().or_else(|| Environment::of_process().password_file())
+    globals.password_file.clone().or_else(|| host::environment().password_file())
 }
 
 /// Refuses a put that would read its value from the same pipe as the password. Reading the password empties
@@ -91,7 +92,7 @@ pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(),
 /// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a
 /// colon in the user's name as etcdctl's `NAME:PASSWORD`.
 fn is_supplied(globals: &Globals) -> bool {
-    let is_in_variable = matches!(Environment::of_process().password(None), Ok(Some(_)));
+    let is_in_variable = matches!(host::environment().password(None), Ok(Some(_)));
     file_of(globals).is_some() || is_in_variable || variable(SHELL_VARIABLE).is_some()
 }
 
@@ -101,7 +102,7 @@ pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<
         return Err(PasswordError::InArgument.into());
     }
     let password = match &account.new_password_file {
-        Some(path) if path != Path::new("-") => Environment::of_process().read_password(path)?,
+        Some(path) if path != Path::new("-") => host::environment().read_password(path)?,
         Some(stdin) if !io::stdin().is_terminal() => {
             line_of(&read_input(stdin, terminal, TYPED_LINE_BYTES)?)?
         }
@@ -127,7 +128,7 @@ pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<
 }
 
 fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
+    env::var(name).ok().filter(|value| !value.is_empty() && !host::is_lending())
 }
 
 impl From<PasswordFileError> for CliError {

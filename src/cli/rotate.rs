@@ -17,7 +17,6 @@ mod token_file;
 use std::path::{Path, PathBuf};
 
 use aspen_access::generate_client_token;
-use aspen_client::environment::Environment;
 use aspen_client::token::HttpToken;
 use aspen_client::{ClientError, KvClient, Login};
 use aspen_model::code;
@@ -30,6 +29,7 @@ use crate::client_with;
 use crate::error::CliError;
 use crate::error::rotate::RotateError;
 use crate::hints::{Reach, Words};
+use crate::host;
 use crate::output::Terminal;
 use crate::signals::Signals;
 
@@ -128,7 +128,7 @@ impl Rotation<'_> {
         if self.own_file().is_some_and(|own| own == path) {
             return None;
         }
-        let mut owners = Environment::of_process().contexts().ok()?.contexts;
+        let mut owners = host::environment().contexts().ok()?.contexts;
         owners.retain(|_, context| {
             context.token_file.as_ref().is_some_and(|file| file.canonicalize().is_ok_and(|file| file == path))
         });

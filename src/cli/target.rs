@@ -14,6 +14,7 @@ use aspen_client::token::HttpToken;
 use aspen_client::{Address, BuildError, environment};
 
 use crate::args::Globals;
+use crate::host;
 use crate::local_node::LocalNode;
 use crate::local_node::error::LocalNodeError;
 
@@ -22,11 +23,18 @@ impl Globals {
         environment::tls_files(self.ca_cert.clone(), self.cert.clone(), self.cert_key.clone())
     }
 
+    /// Returns the private socket of the host's node, if a host lends out the command and `--addr` is not
+    /// given.
+    fn private_socket(&self) -> Option<&'static Address> {
+        host::node().map(|node| &node.socket).filter(|_| self.addr.is_empty())
+    }
+
     /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is
-    /// not given, or has only that node's address.
+    /// not given, or has only that node's address. A host's node is not found by its port.
     fn local_node(&self) -> Option<LocalNode> {
         let node = LocalNode::find().unwrap_or_default();
         match &self.addr[..] {
+            _ if host::is_lending() => None,
             [] => Some(node),
             [address] => Some(node).filter(|node| node.listens_at(address)),
             _ => None,
@@ -35,6 +43,9 @@ impl Globals {
 
     /// Returns the addresses from `--addr`, or by default that of the local node.
     pub(super) fn addresses(&self) -> Vec<Address> {
+        if let Some(socket) = self.private_socket() {
+            return vec![socket.clone()];
+        }
         // Use `--addr` as given, but take the address from the local node's settings in two cases:
         //
         // - `--addr` is absent.
@@ -86,7 +97,8 @@ impl Globals {
 
     /// Returns the local node's token, if this user can read it and it may be sent to [`Self::addresses`].
     pub(super) fn node_token(&self) -> Option<HttpToken> {
-        let node = LocalNode::find().ok()?;
+        // The private socket needs no token.
+        let node = LocalNode::find().ok().filter(|_| self.private_socket().is_none())?;
         // The token would override the user that a client certificate identifies. A unit that was given the
         // secret is meant to act as the node, and has its certificate only to pass `client_ca`.
         if self.cert.is_some() && !node.shares_secret_with_this_unit() {

@@ -55,6 +55,7 @@ async fn run_at(address: &str, args: &[&str], mut stdin: &[u8]) -> Run {
         stdout: &mut stdout,
         stderr: &mut stderr,
         is_interactive: false,
+        shows_report: false,
         colours: Colours::default(),
     };
     let exit = run(cli, None, terminal).await;
@@ -534,6 +535,7 @@ async fn reader_that_goes_away_is_no_failure() {
         stdout: &mut ClosedPipe,
         stderr: &mut stderr,
         is_interactive: false,
+        shows_report: false,
         colours: Colours::default(),
     };
     assert_eq!(run(cli, None, terminal).await, Exit::Done);

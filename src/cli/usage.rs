@@ -15,7 +15,7 @@ use clap::error::{ContextValue, ErrorKind};
 
 use super::args::Cli;
 use super::colour::{Colours, STRONG};
-use super::{etcdctl, help};
+use super::{etcdctl, help, host};
 
 /// Parses the command line of this process, or exits with the error or the help.
 pub fn parse<P: Parser>() -> P {
@@ -49,7 +49,7 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
 
 /// Prints clap's help or usage error, with any passwords and join tickets in the error hidden. An error has
 /// no colours if the arguments include `--json`.
-fn print(error: &clap::Error, arguments: &[OsString]) {
+pub(super) fn print(error: &clap::Error, arguments: &[OsString]) {
     if error.kind() == ErrorKind::DisplayHelp {
         return print_help(&mut io::stdout(), &error.to_string(), Colours::out);
     }
@@ -72,7 +72,7 @@ fn print(error: &clap::Error, arguments: &[OsString]) {
 fn print_help(stream: &mut dyn Write, text: &str, paint: fn(Colours, Style, &str) -> String) {
     let colours = Colours::detect();
     let mut begins_paragraph = true;
-    for line in help::fit(text) {
+    for line in help::fit(&host::reword(text)) {
         let style = if begins_paragraph && line.ends_with(':') { STRONG } else { Style::new() };
         writeln!(stream, "{}", paint(colours, style, &line)).ok();
         begins_paragraph = line.is_empty();

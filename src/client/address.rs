@@ -135,6 +135,12 @@ impl Address {
     fn of_socket(path: &str) -> Option<Self> {
         let path = std::path::absolute(path).ok()?;
         std::os::unix::net::SocketAddr::from_pathname(&path).ok()?;
+        Self::of_private_socket(&path)
+    }
+
+    /// The address of the socket at an absolute path of any length. Returns `None` if the path is not UTF-8.
+    #[doc(hidden)]
+    pub fn of_private_socket(path: &std::path::Path) -> Option<Self> {
         let authority = HEXLOWER.encode(path.to_str()?.as_bytes()).parse().ok()?;
         Some(Self { has_tls: false, authority, is_unix: true })
     }

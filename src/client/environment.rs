@@ -151,6 +151,12 @@ impl Environment {
         Self(std::env::vars_os().collect())
     }
 
+    /// Has none of the process's variables but the directory of its systemd credentials. So it names no user,
+    /// no password and no context.
+    pub fn without_settings() -> Self {
+        Self(std::env::vars_os().filter(|(name, _)| name == "CREDENTIALS_DIRECTORY").collect())
+    }
+
     /// The user to log in as. A token file wins over the variable.
     pub fn user(&self, token_file: Option<&Path>) -> Option<String> {
         self.text(USER).filter(|_| token_file.is_none())

@@ -137,7 +137,8 @@ mod tests;
 pub mod text;
 pub mod tls;
 pub mod token;
-mod unix_socket;
+#[doc(hidden)]
+pub mod unix_socket;
 #[doc(hidden)]
 pub mod unreached;
 mod update;

@@ -1,7 +1,11 @@
 //! Connects to a node's Unix socket. If permission is denied, the error says who may use the socket.
 
+use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::fs;
@@ -16,14 +20,43 @@ const DENIAL_RETRY_MS: u64 = 50;
 /// The group write bit of a file mode. On a Unix socket, it lets the group's members connect.
 const GROUP_WRITE: u32 = 0o020;
 
+/// A path to a socket file that fits into a socket's address, which holds 107 bytes.
+pub struct ShortPath {
+    /// The path, which is valid as long as this value lives.
+    pub path: PathBuf,
+    _directory: Option<File>,
+}
+
+impl ShortPath {
+    /// Returns `path` if it fits. Otherwise it opens the directory, and names that by its descriptor.
+    ///
+    /// # Errors
+    /// If the directory cannot be opened.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        let too_long =
+            path.parent().zip(path.file_name()).filter(|_| SocketAddr::from_pathname(path).is_err());
+        let Some((directory, name)) = too_long else {
+            return Ok(Self { path: path.to_owned(), _directory: None });
+        };
+        let directory = File::open(directory)?;
+        let path = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
+        Ok(Self { path, _directory: Some(directory) })
+    }
+}
+
+async fn connect_once(path: &str) -> io::Result<UnixStream> {
+    let short = ShortPath::of(Path::new(path))?;
+    UnixStream::connect(&short.path).await
+}
+
 pub(super) async fn connect(path: &str) -> io::Result<UnixStream> {
-    match UnixStream::connect(path).await {
+    match connect_once(path).await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             tokio::time::sleep(Duration::from_millis(DENIAL_RETRY_MS)).await;
         }
         opened => return opened,
     }
-    match UnixStream::connect(path).await {
+    match connect_once(path).await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             Err(io::Error::new(error.kind(), format!("{DENIED}: {}", who_may(path).await)))
         }

@@ -31,7 +31,7 @@ pub(crate) const DENIED: &str = "this user may not use the socket";
 
 /// Returns the part of `reason` that says who may use a Unix socket, without the HTTP library's text before
 /// it. Returns `None` if `reason` describes another failure.
-pub(crate) fn denial(reason: &str) -> Option<&str> {
+pub fn denial(reason: &str) -> Option<&str> {
     reason.find(DENIED).map(|start| &reason[start..])
 }
 

@@ -30,6 +30,11 @@
 //! if the program has one. It keeps its metrics to itself, and serves them on its client port and on
 //! `metrics_addr`.
 //!
+//! # The operator's commands
+//!
+//! With the feature `commands`, `Builder::run_command` makes the commands of `aspen` and the offline commands
+//! of `aspen-node` subcommands of the program. They reach the node by [`Builder::command_socket`].
+//!
 //! # Limits
 //!
 //! - It runs only on Linux.
@@ -46,6 +51,8 @@
 //! - One thread, which follows the machine's addresses, serves all nodes of the process and outlives them.
 
 mod builder;
+#[cfg(feature = "commands")]
+mod commands;
 mod error;
 mod farewell;
 mod handle;

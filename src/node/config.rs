@@ -239,6 +239,9 @@ pub struct Config {
     /// Whether `iroh_addr` is the default of an embedded node that is alone: a free port of loopback.
     #[serde(skip)]
     pub has_lone_peer_addr: bool,
+    /// Whether the node serves the commands that its host lends out, on a socket in `data_dir`.
+    #[serde(skip)]
+    pub has_command_socket: bool,
 }
 
 /// How a node with an empty data directory gets into a cluster.

@@ -20,6 +20,10 @@ use super::identity::SECRET_KEY_FILE_NAME;
 /// read. The name must stay stable.
 pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
+/// The name of the socket by which the commands that a host lends out reach its node. The name must stay
+/// stable, because a command may be of a newer build than the running node.
+pub(crate) const COMMAND_SOCKET_NAME: &str = "commands.sock";
+
 const LOCK_FILE_NAME: &str = "lock";
 
 /// The subdirectory of the data directory in which an embedded Hiqlite node keeps its data. The name must
@@ -44,6 +48,7 @@ const OWN_NAMES: &[&str] = &[
 const NEUTRAL_NAMES: &[&str] = &[
     LOCK_FILE_NAME,
     ENDPOINT_FILE_NAME,
+    COMMAND_SOCKET_NAME,
     "endpoint.new",
     "in-memory.new",
     "iroh-secret-key.new",

@@ -125,6 +125,12 @@ pub enum NodeError {
         path: PathBuf,
         source: SocketError,
     },
+    /// The node cannot listen on the socket for the commands that its host lends out.
+    #[error(
+        "cannot listen for the operator's commands on {}: {}. Remove any file of that name, and keep data_dir on a file system that has sockets and file modes",
+        path.display(), source.cause()
+    )]
+    CommandSocket { path: PathBuf, source: SocketError },
     /// The node cannot listen on the address for probes and metrics.
     #[error(
         "cannot listen on the metrics address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--metrics-addr")
@@ -318,7 +324,9 @@ impl NodeError {
     pub fn is_in_use(&self) -> bool {
         match self {
             Self::DataDir(DataDirError::InUse { .. }) | Self::Log(OpenLogError::InUse { .. }) => true,
-            Self::UnixSocket { source, .. } => matches!(source, SocketError::InUse),
+            Self::UnixSocket { source, .. } | Self::CommandSocket { source, .. } => {
+                matches!(source, SocketError::InUse)
+            }
             Self::Bind(BindError::Socket { kind, .. }) => *kind == ErrorKind::AddrInUse,
             Self::Http { source, .. }
             | Self::ExtraHttp { source, .. }

@@ -6,6 +6,7 @@
 //! steps that are left to the operator.
 
 mod advice;
+pub mod command;
 mod drop_privileges;
 
 use std::fmt::Write;
@@ -29,6 +30,7 @@ use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 
+pub use self::advice::Host;
 use self::advice::JoinsBy;
 use super::data_dir::{self, DataDirError};
 
@@ -124,7 +126,7 @@ pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, OfflineError> {
 /// # Errors
 ///
 /// If the directory could not be checked, or the repair failed partway.
-pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
+pub fn repair(dir: &Path, is_dry: bool, host: Host) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, !is_dry)?;
     if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
         return Ok(unmigrated(dir, &report, "there is nothing to repair"));
@@ -136,7 +138,7 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
     text.push('\n');
     let is_unrepairable = matches!(plan.action, Action::Wait { .. } | Action::Rejoin { .. });
     if is_dry || is_unrepairable || plan.action == Action::Nothing {
-        text.push_str(&describe_plan(dir, &plan));
+        text.push_str(&describe_plan(dir, &plan, host));
         let is_healthy = !is_unrepairable;
         return Ok(Outcome { text, is_healthy });
     }
@@ -159,7 +161,7 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
 ///
 /// # Errors
 /// If the node cannot be recovered, or the recovery failed partway.
-pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
+pub fn recover(dir: &Path, yes: bool, host: Host) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, yes)?;
     let mut text = String::new();
     if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
@@ -186,7 +188,7 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
         let joins_by = joins_by();
         note_recovery(&plan).map_err(|source| OfflineError::Record { dir: dir.to_owned(), source })?;
         let recovered = quietly(|| plan.carry_out()).map_err(failed)?;
-        text.push_str(&advice::new_cluster(&plan, &recovered, joins_by));
+        text.push_str(&advice::new_cluster(&plan, &recovered, joins_by, host));
     } else {
         text.push_str(&what_recovery_does(dir, &plan));
     }
@@ -358,7 +360,7 @@ fn table(checks: &[Check]) -> String {
 }
 
 /// Describes to the operator what a repair would do.
-fn describe_plan(dir: &Path, plan: &Plan) -> String {
+fn describe_plan(dir: &Path, plan: &Plan, host: Host) -> String {
     match &plan.action {
         Action::Nothing => "there is nothing to repair".to_owned(),
         Action::SetSnapshotsAside { files } => {
@@ -372,10 +374,13 @@ fn describe_plan(dir: &Path, plan: &Plan) -> String {
             "cannot be repaired now: {reason}.\n\
              This is an I/O error, so the data may be intact. Check the disk and the file's permissions, then run this\n\
              command again. If the file stays unreadable, its data is lost, and the following applies.\n{}",
-            advice::replacement(dir, &plan.report, joins_by())
+            advice::replacement(dir, &plan.report, joins_by(), host)
         ),
         Action::Rejoin { reason } => {
-            format!("cannot be repaired: {reason}.\n{}", advice::replacement(dir, &plan.report, joins_by()))
+            format!(
+                "cannot be repaired: {reason}.\n{}",
+                advice::replacement(dir, &plan.report, joins_by(), host)
+            )
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Nodes that run inside a program, which here is the test.
 
+mod commands;
 mod copies;
 mod guest;
+mod host;
 mod lifecycle;
 mod locks;
 mod member;

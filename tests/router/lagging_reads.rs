@@ -12,11 +12,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
 
+use crate::support::AspenRouter;
 use crate::support::by_hand::{append, blanks, fake_id, membership_entry};
 use crate::support::faults::{Failure, Fate, Gate};
 use crate::support::rpc::RpcKind;
 use crate::support::storage::Storage;
-use crate::support::AspenRouter;
 
 in_memory!(
     lagging_member_gives_the_answers_of_the_leader,

@@ -33,6 +33,7 @@ DEPENDENCIES = ["aspen_client", "aspen_model", "bytes", "serde", "serde_json", "
 STAND_INS = Path(__file__).resolve().with_name("stand_ins.rs")
 STAND_IN_NAMES = [
     "aspen_access",
+    "aspen_cli",
     "aspen_embedded",
     "aspen_node",
     "aspen_raft",
@@ -89,7 +90,7 @@ def document_packages(build: Path, output: Path, packages: list[str], arguments:
         shutil.move(build / "doc" / f"{name.replace('-', '_')}.json", output)
 
 
-def document_root(name: str, root: Path, build: Path, output: Path, files: list[str]) -> None:
+def document_root(name: str, root: Path, build: Path, output: Path, files: list[str], *features: str) -> None:
     """Calls rustdoc without cargo, which would first check the whole server."""
     stand_ins = build / "libstand_ins.rmeta"
     run(["rustc", str(STAND_INS), "--crate-type=lib", "--emit=metadata", "-o", str(stand_ins)])
@@ -100,6 +101,7 @@ def document_root(name: str, root: Path, build: Path, output: Path, files: list[
     externs += [f"--extern={other}={stand_ins}" for other in STAND_IN_NAMES]
     externs += [f"--extern=derive_more={derives}"]
     crate = [str(root), f"--crate-name={name}", "--crate-type=lib", "--edition=2024"]
+    crate += [f'--cfg=feature="{feature}"' for feature in features]
     run(["rustdoc", *crate, *JSON_FLAGS, *externs, f"-Ldependency={build}/debug/deps", f"--out-dir={output}"])
 
 
@@ -110,12 +112,13 @@ def main() -> None:
     features = {name: features_of(directory) for name, directory in PACKAGES.items()}
 
     versions = check([])
+    plain_files = list(versions)
     document_packages(build, output / "default", list(PACKAGES), [], [])
     if root := next(filter(Path.exists, ROOTS), None):
-        document_root("aspen", root, build, output / "default", list(versions))
+        document_root("aspen", root, build, output / "default", plain_files)
         features["aspen"] = features_of(".")
     if EMBEDDED.exists():
-        document_root("aspen_embedded", EMBEDDED, build, output / "default", list(versions))
+        document_root("aspen_embedded", EMBEDDED, build, output / "default", plain_files)
         features["aspen-embedded"] = features_of(str(EMBEDDED.parent))
 
     if packages := [name for name in PACKAGES if features[name]]:
@@ -125,6 +128,8 @@ def main() -> None:
         if SLOW_MODULE.exists():
             SLOW_MODULE.write_text("")
         document_packages(build, output / "features", packages, arguments, [f'--cfg=feature="{SLOW_FEATURE}"'])
+    if enabled := features.get("aspen-embedded"):
+        document_root("aspen_embedded", EMBEDDED, build, output / "features", plain_files, *enabled)
     (output / "packages.json").write_text(json.dumps({"features": features, "versions": versions}))
 
 

@@ -20,6 +20,11 @@ pub mod bootstrap {}
 pub mod config {
     pub use crate::secret_file;
 
+    pub mod flags {
+        pub struct Command;
+    }
+
+    pub struct Config;
     pub struct Loaded;
     pub struct Origin;
     pub struct ProgramSettings;
@@ -35,11 +40,23 @@ pub mod future {
 
 pub mod identity {}
 
+pub mod lent {
+    pub struct HostNode;
+    pub struct Parsed;
+}
+
 pub mod logging {
     pub struct LogControl;
 }
 
 pub mod offline {
+    pub struct Host;
+
+    pub mod command {
+        pub struct Program<'a>(pub &'a ());
+        pub const REFUSED: u8 = 2;
+    }
+
     pub mod migration {
         pub struct MigrationError;
     }

@@ -207,12 +207,12 @@ impl Shared {
         let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
         let mut through = match channel {
             Channel::Tunnel { key, .. } => access.client_with_key(key),
-            Channel::Plain | Channel::Unix | Channel::InProcess | Channel::Tls(_) => None,
+            Channel::Plain | Channel::Unix | Channel::Private | Channel::InProcess | Channel::Tls(_) => None,
         };
         let not_admitted = Who::Nobody(AuthError::NotAdmitted);
         let who = match (&credentials.token, channel, &users) {
             (_, Channel::Tunnel { .. }, _) if through.is_none() => not_admitted,
-            (_, Channel::InProcess, _) => Who::Operator,
+            (_, Channel::InProcess, _) | (None, Channel::Private, _) => Who::Operator,
             (Some(token), ..) if access.is_node_token(&token.bytes) => Who::Operator,
             (Some(token), ..) if looks_like_client_token(&token.bytes) => {
                 access.client_with_token(&token.bytes).map_or(not_admitted, Who::Client)

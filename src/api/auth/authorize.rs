@@ -72,7 +72,7 @@ impl Shared {
             // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit the
             // certificate's holder anyway, so that the holder can read the node's status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
-            Channel::Unix | Channel::InProcess | Channel::Tunnel { .. } => false,
+            Channel::Unix | Channel::Private | Channel::InProcess | Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
     }
@@ -106,8 +106,10 @@ impl Shared {
             self.ensure_admitted(&caller)?;
         }
         let may_be_operator = !self.api.access.needs_token() && caller.clients().next().is_none();
-        let has_only_socket =
-            matches!((&caller.who, &sender.connection.channel), (Who::Anyone, Channel::Unix));
+        let has_only_socket = matches!(
+            (&caller.who, &sender.connection.channel),
+            (Who::Anyone, Channel::Unix | Channel::Private)
+        );
         let is_local_operator = || async { may_be_operator && self.ensure_operator(sender).await.is_ok() };
         match audience {
             _ if has_only_socket && audience.exceeds_keys() && self.api.access.needs_token() => {

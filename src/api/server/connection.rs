@@ -101,6 +101,9 @@ pub(crate) enum Channel {
     /// A Unix socket. The permissions of the socket's file decide who may connect, so the client needs no
     /// token to read and write keys.
     Unix,
+    /// The Unix socket of the commands that a host lends out. Only the node's user and root can connect, so a
+    /// request without credentials has the permissions of the node's token.
+    Private,
     /// A stream in memory from the program that embeds the node. It has the permissions of the node's token.
     InProcess,
     /// TCP with TLS. The client's certificate is present if the node requires client certificates.

@@ -17,6 +17,8 @@ pub enum ClientListener {
     PlainTcp(TcpListener),
     /// A Unix socket without TLS. The permissions of its file decide who may connect.
     Unix(SocketFile),
+    /// The Unix socket of the commands that a host lends out. Only the node's user and root may connect.
+    Private(SocketFile),
     /// The connections in memory that the program which embeds the node opens.
     InProcess(mpsc::Receiver<DuplexStream>),
 }
@@ -26,6 +28,7 @@ pub(super) enum Accepted {
     Tcp(TcpStream),
     PlainTcp(TcpStream),
     Unix(UnixStream),
+    Private(UnixStream),
     InProcess(DuplexStream),
 }
 
@@ -39,6 +42,7 @@ impl ClientListener {
                 Self::Tcp(tcp) => tcp.accept().await.map(|(new, addr)| (Accepted::Tcp(new), addr)),
                 Self::PlainTcp(tcp) => tcp.accept().await.map(|(new, addr)| (Accepted::PlainTcp(new), addr)),
                 Self::Unix(file) => file.accept().await.map(|new| (Accepted::Unix(new), this_machine)),
+                Self::Private(file) => file.accept().await.map(|new| (Accepted::Private(new), this_machine)),
                 Self::InProcess(opened) => Ok((Accepted::InProcess(opened.recv().await?), this_machine)),
             };
             Some((accepted, listener))

@@ -8,10 +8,10 @@
 //! the address have the same rank, because either may be the cluster that the user means.
 
 use aspen_client::ContextError;
-use aspen_client::environment::Environment;
 use aspen_client::environment::context::{Connection, NONE};
 
 use crate::args::Globals;
+use crate::host;
 
 impl Globals {
     /// Fills the gaps in the flags from the context that applies, if there is one.
@@ -28,7 +28,7 @@ impl Globals {
     }
 
     fn merge_context(&mut self) -> Result<(), ContextError> {
-        let environment = Environment::of_process();
+        let environment = host::environment();
         let name = match &self.context {
             Some(name) => Some(name.clone()),
             None if environment.names_settings_file() => None,

@@ -1,12 +1,13 @@
 //! The stable code of each error, and the advice that is printed with it.
 
-use aspen_client::unreached::Unreached;
+use aspen_client::unreached::{Unreached, denial};
 use aspen_client::{BuildError, ClientError};
 use aspen_model::code;
 use aspen_model::json::ErrorBody;
 
 use super::CliError;
 use crate::hints::quoted;
+use crate::host;
 use crate::local_node::LocalNode;
 
 /// The advice printed for a missing or wrong token. It replaces the node's advice, which mentions an HTTP
@@ -23,6 +24,9 @@ const USER_ACTION: &str = "log in with --user NAME and that user's current passw
 
 /// The advice printed if `aspen init` finds the client port closed.
 const INIT_ACTION: &str = "check the address, and the node with `systemctl status aspen`. Nodes with initial_cluster need no init, and open their client ports only once they have a cluster. To let them form a new, empty one, remove bootstrap = \"manual\" from the settings of all of them, and reload them";
+
+/// The advice printed if the node of a host that lends out the command does not answer.
+const HOST_ACTION: &str = "check that the program runs with the same data directory, and calls `command_socket` on its builder. A node that waits for its cluster has no socket yet, and says so in the program's log";
 
 /// The advice printed if a command fails after the cluster has applied its request.
 const APPLIED_ACTION: &str = "read the current state instead of repeating the command. If a new token or ticket was lost, revoke it and create another";
@@ -48,7 +52,8 @@ impl CliError {
             Self::Client(failure @ ClientError::Refused { error, .. }) if failure.is_applied() => {
                 return ErrorBody::clone(error);
             }
-            Self::Client(error) if is_refused_locally(error) => (
+            Self::Client(error) if let Some(action) = action_for_host(error) => (error.code(), action),
+            Self::Client(error) if is_refused_locally(error) && !host::is_lending() => (
                 error.code(),
                 "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",
             ),
@@ -58,6 +63,7 @@ impl CliError {
                 return caused_by(source, action.to_owned());
             }
             Self::ConsolePort(_) => ("bad_listen", "check that the loopback interface is up"),
+            Self::NotReady { .. } if host::is_lending() => ("not_ready", HOST_ACTION),
             Self::NotReady { .. } => {
                 ("not_ready", "check the node with `systemctl status aspen` and `journalctl -u aspen`")
             }
@@ -276,6 +282,17 @@ impl CliError {
         }
         body
     }
+}
+
+/// Returns the advice for `error` if it says that the private socket of a host's node cannot be reached.
+fn action_for_host(error: &ClientError) -> Option<&'static str> {
+    let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return None };
+    host::node().filter(|node| tried.contains(&node.socket))?;
+    Some(if denial(reason).is_some() {
+        "run the command as the program's user, or as root"
+    } else {
+        HOST_ACTION
+    })
 }
 
 /// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitCode, ExitStatus};
+use std::process::ExitStatus;
 
 use aspen_backup::error::storage::Cause;
 use aspen_client::ClientError;
@@ -34,9 +34,9 @@ pub enum Exit {
     Command(u8),
 }
 
-impl From<Exit> for ExitCode {
+impl From<Exit> for u8 {
     fn from(exit: Exit) -> Self {
-        Self::from(match exit {
+        match exit {
             Exit::Done => 0,
             Exit::NotFound => 1,
             Exit::Usage => 2,
@@ -44,7 +44,7 @@ impl From<Exit> for ExitCode {
             Exit::Refused => 4,
             Exit::OutcomeUnknown => 5,
             Exit::Command(code) => code,
-        })
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use aspen_transport::ticket::is_ticket;
 
 use super::CliError;
 use crate::args::Globals;
+use crate::host;
 use crate::local_node::error::LocalNodeError;
 
 impl CliError {
@@ -52,7 +53,8 @@ impl CliError {
     pub(crate) fn explain_init(self) -> Self {
         match &self {
             Self::Client(ClientError::Unreachable { reason, outcome_unknown: None, .. })
-                if matches!(Unreached::of(reason), Unreached::Refused | Unreached::NoSocket) =>
+                if matches!(Unreached::of(reason), Unreached::Refused | Unreached::NoSocket)
+                    && !host::is_lending() =>
             {
                 Self::NoNodeToInit(Box::new(self))
             }

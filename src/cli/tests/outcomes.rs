@@ -13,6 +13,7 @@ async fn closed_pipe_keeps_the_exit_code_of_a_failure() {
         stdout: &mut ClosedPipe,
         stderr: &mut std::io::sink(),
         is_interactive: false,
+        shows_report: false,
         colours: Colours::default(),
     };
     let cli = Cli::parse_from(["aspen", "--addr", &address, "status"]);

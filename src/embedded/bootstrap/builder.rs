@@ -77,6 +77,16 @@ impl Builder {
         self
     }
 
+    /// Makes the node serve the operator's commands, which the program runs with `Builder::run_command`.
+    ///
+    /// The node listens on the Unix socket `commands.sock` in its directory, whose path may have any length.
+    /// Only the program's user and root can connect, and they have all permissions. A node in memory needs
+    /// the setting `data_dir` for it.
+    pub fn command_socket(mut self) -> Self {
+        self.settings.has_command_socket = true;
+        self
+    }
+
     /// Starts the node. Returns once its ports are open, or once it has begun to wait for the other hosts of
     /// `initial_cluster`. So one task can start several members in turn. [`BootstrapHandle::ready`] waits
     /// until the node serves.
@@ -119,6 +129,15 @@ impl Builder {
             self.set_data_dir_first(data_dir.to_owned())?;
         }
         self.load()
+    }
+
+    /// Returns the settings with which the node would start. It creates no temporary directory.
+    #[cfg(feature = "commands")]
+    pub(super) fn into_config(mut self) -> Result<aspen_node::config::Config, Error> {
+        if let Some(dir) = self.data_dir.take() {
+            self.set_data_dir_first(dir)?;
+        }
+        Ok(self.load()?.config)
     }
 
     fn set_data_dir_first(&mut self, dir: PathBuf) -> Result<(), Error> {

@@ -1,11 +1,13 @@
 //! The settings of the sockets that serve clients in addition to `http_addr`.
 
 use std::net::{AddrParseError, SocketAddr};
+use std::path::PathBuf;
 
 use serde::Deserialize;
 
 use super::listen_addr::{self, covers, is_loopback};
 use super::{Config, ConfigError, Loaded};
+use crate::data_dir::COMMAND_SOCKET_NAME;
 
 /// An entry of `extra_http_addrs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -49,6 +51,11 @@ impl Config {
     pub(crate) fn socket_mode(&self) -> u32 {
         let default = if self.unix_socket_group.is_some() { 0o660 } else { 0o600 };
         self.unix_socket_mode.map_or(default, |SocketMode(mode)| mode)
+    }
+
+    /// Returns the path of the socket for the commands that the node's host lends out, if it has one.
+    pub fn command_socket(&self) -> Option<PathBuf> {
+        self.has_command_socket.then(|| self.data_dir.join(COMMAND_SOCKET_NAME))
     }
 
     /// Whether clients on the TCP ports must present a bearer token or a client certificate.

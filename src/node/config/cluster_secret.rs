@@ -17,7 +17,7 @@ impl Config {
     }
 
     /// Reads and validates the cluster secret. Returns `None` if no setting uses it.
-    pub(crate) fn read_cluster_secret(&self) -> Result<Option<ClusterSecrets>, ConfigError> {
+    pub fn read_cluster_secret(&self) -> Result<Option<ClusterSecrets>, ConfigError> {
         let needed_by = match (self.initial_cluster.is_empty(), self.auto_tls) {
             (false, _) => "initial_cluster",
             (true, true) => "auto_tls",

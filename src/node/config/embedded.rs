@@ -26,6 +26,8 @@ pub struct ProgramSettings {
     /// because errors and support bundles quote those.
     #[debug(skip)]
     pub cluster_secret: Option<String>,
+    /// Whether the node serves the commands that the program lends out.
+    pub has_command_socket: bool,
 }
 
 impl ProgramSettings {
@@ -60,6 +62,12 @@ impl ProgramSettings {
         }
         if let Some(text) = &self.cluster_secret {
             loaded.give_cluster_secret(text)?;
+        }
+        loaded.config.has_command_socket = self.has_command_socket;
+        if loaded.origin("data_dir") == Origin::Default && self.has_command_socket {
+            let reason =
+                "the operator's commands find the node by a socket in its directory, so set data_dir";
+            return Err(loaded.refused("storage", reason));
         }
         let home = std::env::var_os("HOME").map(|home| ("HOME".into(), home));
         home::expand(&mut loaded, home.as_slice())?;

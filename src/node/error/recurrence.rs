@@ -43,8 +43,13 @@ impl NodeError {
             | Self::ExtraHttp { source, .. }
             | Self::Metrics { source, .. }
             | Self::Relay { source, .. } => source.kind() == PermissionDenied,
-            Self::UnixSocket { source: SocketError::Io(source), .. } => source.kind() == PermissionDenied,
-            Self::UnixSocket { source, .. } => !matches!(source, SocketError::InUse),
+            Self::UnixSocket { source: SocketError::Io(source), .. }
+            | Self::CommandSocket { source: SocketError::Io(source), .. } => {
+                source.kind() == PermissionDenied
+            }
+            Self::UnixSocket { source, .. } | Self::CommandSocket { source, .. } => {
+                !matches!(source, SocketError::InUse)
+            }
             Self::Examined(error) => error.recurs(),
             Self::Corrupt(_)
             | Self::ForeignState { .. }

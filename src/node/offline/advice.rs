@@ -16,8 +16,26 @@ pub(super) enum JoinsBy {
     Ticket,
 }
 
+/// What runs the node, and so has the commands that the instructions name.
+#[derive(Clone, Copy)]
+pub enum Host {
+    AspenNode,
+    /// A user's program, which lends out the commands.
+    Program,
+}
+
+impl Host {
+    /// Returns the step that starts a node on the empty directory `dir` with a join ticket.
+    fn join_step(self, dir: &str) -> String {
+        match self {
+            Self::AspenNode => format!("aspen-node --data-dir {dir} --join TICKET"),
+            Self::Program => "# Put the ticket into the file of the setting join_ticket_file.".to_owned(),
+        }
+    }
+}
+
 /// Returns instructions for the operator on how to replace a node whose Raft log can no longer be trusted.
-pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> String {
+pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy, host: Host) -> String {
     let id = report.node_id.map_or("NAME".to_owned(), |id| id.to_string());
     // The suggested `mv` command needs a path that ends in the directory's own name, without a trailing
     // slash. If `dir` has no such name (like `.`) or is a symbolic link, use the working directory: this
@@ -36,7 +54,8 @@ pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> Str
              \x20      aspen ticket new\n\
              \x20 2. On this machine, start the node on an empty data directory, with its usual settings but without node_id:\n\
              \x20      mv {dir} {dir}.damaged\n\
-             \x20      aspen-node --data-dir {dir} --join TICKET"
+             \x20      {}",
+            host.join_step(&dir)
         ),
     };
     format!(
@@ -49,13 +68,25 @@ pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> Str
 
 /// Returns the instructions that the operator follows after `recover` has made this node the only member of a
 /// new cluster.
-pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: JoinsBy) -> String {
+pub(super) fn new_cluster(
+    plan: &RecoveryPlan,
+    recovered: &Recovered,
+    joins_by: JoinsBy,
+    host: Host,
+) -> String {
     let Recovered { cluster_id, log_id } = recovered;
     let id = plan.node_id;
     let own = plan.members.iter().find(|member| member.node_id == id);
     let addr = own.and_then(|member| member.info.http_addr).map(reachable);
     let addr = addr.map_or_else(String::new, |addr| format!(" --addr {}", quoted(addr.to_string())));
-    let aspen = format!("aspen{addr} --cluster-id {cluster_id}");
+    let (aspen, as_whom) = match host {
+        Host::AspenNode => (
+            format!("aspen{addr} --cluster-id {cluster_id}"),
+            "as root on this machine. `aspen` takes the token and the certificate from the settings in\n\
+             \x20    ASPEN_CONFIG or /etc/aspen/aspen.toml. If the node has users and no token, add --user root.",
+        ),
+        Host::Program => ("aspen".to_owned(), "as the program's user or as root on this machine."),
+    };
     let (settings, join) = match joins_by {
         JoinsBy::List => ("", "with its usual settings. It joins by itself.".to_owned()),
         JoinsBy::Ticket => (
@@ -63,7 +94,8 @@ pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: 
             format!(
                 "with a new ticket and without node_id:\n\
                  \x20      {aspen} ticket new\n\
-                 \x20      aspen-node --data-dir DIR --join TICKET"
+                 \x20      {}",
+                host.join_step("DIR")
             ),
         ),
     };
@@ -71,8 +103,7 @@ pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: 
         "node {id} is the only member of the new cluster {cluster_id}, as of log entry {log_id}. Next:\n\
          \x20 1. Start the node with its usual settings{settings}.\n\
          \x20    If this directory is only a copy to read, start it with free ports and no other settings, and skip step 3.\n\
-         \x20 2. Check its data, as root on this machine. `aspen` takes the token and the certificate from the settings in\n\
-         \x20    ASPEN_CONFIG or /etc/aspen/aspen.toml. If the node has users and no token, add --user root.\n\
+         \x20 2. Check its data, {as_whom}\n\
          \x20      {aspen} status\n\
          \x20      {aspen} range --limit 10\n\
          \x20 3. Start each other node on an empty data directory, {join}\n\

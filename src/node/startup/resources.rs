@@ -276,6 +276,11 @@ pub(crate) async fn listen_for_clients(
         listeners.push(ClientListener::Unix(socket));
         tracing::info!("also listening for clients on unix://{}, with mode {mode:04o}", path.display());
     }
+    if let Some(path) = config.command_socket() {
+        let socket = SocketFile::listen(&path, 0o600, None).await;
+        let socket = socket.map_err(|source| NodeError::CommandSocket { path, source })?;
+        listeners.push(ClientListener::Private(socket));
+    }
     Ok((listeners, http_addr))
 }
 

@@ -25,8 +25,6 @@ use crate::access::write_secret;
 use crate::support::node::{free_tcp_port, free_udp_port};
 use crate::support::wait_within;
 
-const TEST: &str = "embedded::copies::three_copies_keep_one_linearizable_history_under_faults";
-
 const SECRET: &str = "the-made-up-secret-of-this-cluster-0123456789";
 
 /// Each kind of fault occurs twice.
@@ -140,7 +138,7 @@ fn number_in(variable: &str) -> Option<u64> {
 
 #[test]
 fn three_copies_keep_one_linearizable_history_under_faults() {
-    copy::run_if_this_is_one();
+    super::host::run_if_this_is_one();
     let seed = number_in("COPIES_TEST_SEED").unwrap_or_else(rand::random);
     let rounds = number_in("COPIES_TEST_ROUNDS").unwrap_or(DEFAULT_ROUNDS_COUNT);
     println!("COPIES_TEST_SEED={seed}");

@@ -1,12 +1,9 @@
 //! A process that runs `examples/replicated.rs`, and the thread that sends it commands.
-//!
-//! Cargo builds no examples for a single test, so the example is compiled into the tests' binary, and each
-//! copy is that binary.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -18,29 +15,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::RECOVERY_TIMEOUT;
 use super::workload::Workload;
-use crate::support::node::coverage_file;
+use crate::embedded::host::{self, FIRST_LINE};
 use crate::support::{PATIENCE, wait_within};
-
-#[path = "../../../../examples/replicated.rs"]
-mod example;
-
-/// It is set in the environment of a copy.
-const MARK: &str = "COPIES_TEST_IS_COPY";
-
-/// This line separates the test harness's output from the example's. A process that executed itself again
-/// would repeat both in place of an answer, which fails the test.
-const FIRST_LINE: &str = "the example starts";
 
 /// The timeout of one question about the membership, which is then asked again.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Runs the example instead of the test if this process is a copy.
-pub(super) fn run_if_this_is_one() {
-    if std::env::var_os(MARK).is_some() {
-        println!("\n{FIRST_LINE}");
-        std::process::exit(i32::from(example::main() != ExitCode::SUCCESS));
-    }
-}
 
 pub(super) struct ServiceCopy {
     pub(super) dir: PathBuf,
@@ -58,12 +37,8 @@ impl ServiceCopy {
         http_addr: SocketAddr,
         workload: Arc<Workload>,
     ) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        // To the test harness, the example's two arguments are filters that match nothing. With one thread,
-        // the harness prints no warning about a long test between the answers.
-        command.arg(&dir).arg(settings);
-        command.args([super::TEST, "--exact", "--nocapture", "--quiet", "--test-threads=1"]);
-        command.env_clear().env(MARK, "1").envs(coverage_file()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut command = host::command(std::env::current_exe().unwrap(), &dir, settings);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut copy = Self { dir, http_addr, command, workload, writes: Arc::default(), running: None };
         copy.spawn();
         copy
