@@ -76,8 +76,8 @@ pub(crate) fn verdict(standing: Standing, way: Way, need: Need, needs_leader: bo
         // An etcd that has not caught up serves nobody, so the Go client never gets "no leader" from it.
         (Waiting | Isolated | CatchingUp, Go, _) => Refuse(HOLD_MS, Elsewhere),
         (Waiting | Isolated | CatchingUp, Own, Watch) if needs_leader => Refuse(HOLD_MS, Cause),
-        (Waiting | Isolated, Own, Watch) => Refuse(REQUEST_TIMEOUT_MS, Cause),
-        (Waiting | Isolated | CatchingUp, _, Watch) => Wait,
+        (Waiting | Isolated | CatchingUp, Own, Watch) => Refuse(REQUEST_TIMEOUT_MS, Cause),
+        (Waiting | Isolated | CatchingUp, Grpc | Gateway, Watch) => Wait,
         (Waiting | Isolated | CatchingUp, Gateway, _) => Refuse(REQUEST_TIMEOUT_MS, Cause),
 
         // The stream is not held, so that its client can still renew a short lease on another member.
@@ -131,7 +131,10 @@ impl Shared {
         }
         // The Go client logs in before it opens a stream. With two connections, which it uses in turn, it
         // would log in on the other one and come back here forever. A new connection changes its order.
-        if sender.way == Way::Go && sender.needs[0] == Need::Watch {
+        // A node that is about to serve keeps the connection, on which it may already run other calls.
+        let is_lasting =
+            matches!(self.api.standing(), Standing::Isolated | Standing::Excluded | Standing::Removed);
+        if is_lasting && sender.way == Way::Go && sender.needs[0] == Need::Watch {
             sender.connection.end_gracefully();
         }
         Err(refusal)
@@ -147,7 +150,7 @@ impl Shared {
             match verdict(standing) {
                 Verdict::Answer => return Ok(()),
                 Verdict::Wait => {
-                    sender.deadline().suspend_for(Box::pin(changed)).await.ok_or_else(Refusal::stopping)?;
+                    changed.await.ok_or_else(Refusal::stopping)?;
                 }
                 Verdict::Refuse(after_ms, reply) => {
                     let held = tokio::time::timeout_at(began + Duration::from_millis(after_ms), changed);

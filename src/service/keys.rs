@@ -237,6 +237,7 @@ impl KvService {
         until: Instant,
     ) -> Result<Option<Answer>, KvError> {
         if is_serializable {
+            self.replica.ensure_member()?;
             if !self.replica.standing().answers_all() {
                 Box::pin(self.ensure_readable()).await?;
             }
@@ -287,9 +288,10 @@ impl KvService {
     /// start. Its state could otherwise be older than a revision that it returned before a restart, or before
     /// it lost its data. A node that has not caught up gets `RESTART_LEADER_WAIT_MS` to do so.
     async fn ensure_readable(&self) -> Result<(), KvError> {
-        self.replica.ensure_member()?;
         let until = Instant::now() + Duration::from_millis(RESTART_LEADER_WAIT_MS);
-        if self.replica.has_caught_up() || self.state.await_unless_lagging(until).await == Ok(true) {
+        if !self.replica.standing().is_outside()
+            && (self.replica.has_caught_up() || self.state.await_unless_lagging(until).await == Ok(true))
+        {
             return Ok(());
         }
         Err(self.replica.refusal())

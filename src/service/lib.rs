@@ -267,8 +267,8 @@ fn stopping(reason: &str) -> KvError {
     KvError::Stopping { reason: reason.to_owned() }
 }
 
-/// Converts the leader's error for a read or a write. Only a `KvError` is expected, but a leader with a newer
-/// build may return another kind, which becomes `NoQuorum`.
+/// Converts the leader's error for a read or a renewal. Only a `KvError` is expected, but a leader with a
+/// newer build may return another kind, which becomes `NoQuorum`.
 fn kv_error(error: ClusterError) -> KvError {
     match error {
         ClusterError::Kv(error) => error,

@@ -7,7 +7,7 @@ pub mod own_findings;
 pub mod reports;
 pub mod standing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -269,6 +269,22 @@ impl Replica {
         self.removed.load(Ordering::Acquire)
             || self.is_told_removed.load(Ordering::Acquire)
             || self.is_replaced()
+    }
+
+    /// Returns the members that reject this node's connections, if they include a majority of the other
+    /// voters. Otherwise returns `None`.
+    pub(crate) fn rejected_by(&self) -> Option<BTreeSet<NodeId>> {
+        let by = self.peers.rejected_by();
+        if by.is_empty() {
+            return None;
+        }
+        let (others, against) = observe::with_metrics(&self.raft, |metrics| {
+            let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
+            let others: BTreeSet<NodeId> = others.collect();
+            let against = others.intersection(&by).count();
+            (others.len(), against)
+        });
+        (against * 2 > others).then_some(by)
     }
 
     /// Whether this node has stopped serving, because a recovery has replaced its cluster.

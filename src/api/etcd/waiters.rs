@@ -65,6 +65,7 @@ impl Drop for KeyCleanup {
             while service.kv.write(leave.clone()).await.is_err() {
                 tokio::select! {
                     () = node.api.stopping.cancelled() => return,
+                    _ = service.replica.await_standing(|standing| standing == Standing::Removed) => return,
                     () = tokio::time::sleep(LEAVE_RETRY_INTERVAL) => {}
                 }
             }

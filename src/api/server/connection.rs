@@ -297,8 +297,8 @@ impl Connection {
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
     }
 
-    /// Makes an HTTP/2 client open a new connection for its next calls. Those in flight still get their
-    /// replies.
+    /// Makes an HTTP/2 client open a new connection for its next calls. Those in flight get as long as at a
+    /// shutdown of the node.
     pub(crate) fn end_gracefully(&self) {
         self.ending.get().into_iter().for_each(CancellationToken::cancel);
     }

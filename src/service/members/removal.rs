@@ -38,7 +38,7 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             ticks.tick().await;
             greet_voters_if_leaderless(&replica).await;
             let before = replica.removed.load(Ordering::Acquire);
-            let by = match rejected_by(&replica) {
+            let by = match replica.rejected_by() {
                 Some(by) if !before => ask_again(&replica, by).await,
                 by => by,
             };
@@ -88,21 +88,5 @@ async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<N
     tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
     let peers = &replica.peers;
     futures::future::join_all(by.into_iter().map(|node_id| peers.connect(node_id))).await;
-    rejected_by(replica)
-}
-
-/// Returns the members that reject this node's connections, if they include a majority of the other voters.
-/// Otherwise returns `None`.
-fn rejected_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
-    let by = replica.peers.rejected_by();
-    if by.is_empty() {
-        return None;
-    }
-    let (others, against) = observe::with_metrics(&replica.raft, |metrics| {
-        let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
-        let others: BTreeSet<NodeId> = others.collect();
-        let against = others.intersection(&by).count();
-        (others.len(), against)
-    });
-    (against * 2 > others).then_some(by)
+    replica.rejected_by()
 }

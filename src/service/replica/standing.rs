@@ -58,7 +58,7 @@ struct Facts {
     has_caught_up: bool,
     has_leader: bool,
     has_long_lacked_leader: bool,
-    is_rejected_by_leader: bool,
+    is_rejected: bool,
     is_separate: bool,
 }
 
@@ -74,7 +74,7 @@ impl Standing {
             Facts { has_caught_up: false, .. } => Self::Waiting,
             // A node needs seconds to be sure of its removal. As `CutOff`, it would meanwhile tell clients
             // that there is no leader, which ends their watches.
-            Facts { is_rejected_by_leader: true, .. } => Self::Excluded,
+            Facts { is_rejected: true, .. } => Self::Excluded,
             Facts { has_leader: false, has_long_lacked_leader: true, .. } => Self::CutOff,
             Facts { is_separate: true, .. } => Self::Separate,
             Facts { .. } => Self::Serving,
@@ -146,6 +146,10 @@ impl Replica {
         if let Err(outside) = self.ensure_member() {
             return outside;
         }
+        if self.standing().is_outside() {
+            let reason = "most of the other voters reject its connections".to_owned();
+            return KvError::MemberRefused { node_id: self.node_id(), reason };
+        }
         if self.has_leader() || self.started_at.elapsed() < self.cut_off_after() {
             return KvError::Recovering;
         }
@@ -183,7 +187,7 @@ impl Replica {
             has_caught_up: self.has_caught_up(),
             has_leader: self.has_leader(),
             has_long_lacked_leader: contact_at.elapsed() >= self.cut_off_after(),
-            is_rejected_by_leader: matches!(route, Route::Remote(leader) if self.peers.rejected_by().contains(&leader)),
+            is_rejected: self.rejected_by().is_some(),
             is_separate: self.findings.first_of(SEPARATE_CLUSTER).is_some(),
         }
     }
@@ -229,7 +233,7 @@ mod tests {
                 has_caught_up: has(3),
                 has_leader: has(4),
                 has_long_lacked_leader: has(5),
-                is_rejected_by_leader: has(6),
+                is_rejected: has(6),
                 is_separate: has(7),
             }
         })
@@ -241,11 +245,7 @@ mod tests {
             let is_member = !(facts.is_replaced || facts.is_excluded || facts.is_removed);
             let answers =
                 matches!(Standing::of(facts), Standing::Serving | Standing::Separate | Standing::CutOff);
-            assert_eq!(
-                answers,
-                is_member && facts.has_caught_up && !facts.is_rejected_by_leader,
-                "{facts:?}"
-            );
+            assert_eq!(answers, is_member && facts.has_caught_up && !facts.is_rejected, "{facts:?}");
         }
     }
 
@@ -256,11 +256,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_that_the_leader_does_not_know_yet_keeps_waiting() {
-        assert_eq!(
-            Standing::of(Facts { is_rejected_by_leader: true, ..Facts::default() }),
-            Standing::Waiting
-        );
+    fn a_new_member_that_the_others_do_not_know_yet_keeps_waiting() {
+        assert_eq!(Standing::of(Facts { is_rejected: true, ..Facts::default() }), Standing::Waiting);
     }
 
     #[test]

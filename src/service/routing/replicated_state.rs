@@ -131,7 +131,9 @@ impl ReplicatedState {
                 Ok((index, reply))
             }
             Ok(other) => panic!("a proposal was answered with {other:?}"),
-            Err(error) => Err(kv_error(error)),
+            Err(ClusterError::Kv(error)) => Err(error),
+            // A leader with a newer build may send another kind, which does not say that nothing was logged.
+            Err(_) => Err(KvError::OutcomeUnknown { waited_ms: 0 }),
         }
     }
 
