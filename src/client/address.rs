@@ -106,6 +106,9 @@ impl From<SocketAddr> for Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_own_node() {
+            return f.write_str("the embedded node");
+        }
         if self.is_embedded() {
             return write!(f, "embedded node {}", self.authority().trim_start_matches(EMBEDDED_PREFIX));
         }
@@ -126,6 +129,15 @@ impl Address {
     pub(crate) fn of_embedded_node(number: usize) -> Self {
         let authority = format!("{EMBEDDED_PREFIX}{number}").parse().expect("it is a host name");
         Self { has_tls: false, authority, is_unix: true }
+    }
+
+    /// The address of the one node that the client of a node's handle has.
+    pub(crate) fn of_own_node() -> Self {
+        Self::of_embedded_node(0)
+    }
+
+    pub(crate) fn is_own_node(&self) -> bool {
+        self.is_embedded() && *self == Self::of_own_node()
     }
 
     pub(crate) fn is_embedded(&self) -> bool {

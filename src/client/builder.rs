@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use aspen_model::json::HealthForm;
 use aspen_model::{ClusterId, limits};
 use tokio::io::DuplexStream;
 
 use crate::address::Targets;
 use crate::cluster_pin::PinnedCluster;
-use crate::in_process::{EmbeddedNode, MemberConnector};
+use crate::in_process::{EmbeddedNode, MemberConnector, OwnHealth};
 use crate::request::{ABSENT_TIMEOUT_MS, Http, RetryBudget};
 use crate::session_pool::SessionPool;
 use crate::tls::{Connector, TlsFiles};
@@ -178,8 +179,29 @@ impl KvClientBuilder {
             http: Arc::new(Http::new(targets, self.token, self.login, cluster, retry_budget, connector)),
             sessions: SessionPool::new(),
             revocations: Revocations::default(),
+            own_health: None,
             seen: AtomicU64::new(0),
         };
         Ok(KvClient { inner: Arc::new(inner) })
+    }
+}
+
+impl KvClient {
+    /// The client of an embedded node's handle. `open` opens a connection to the node, and `health` answers
+    /// for it while it takes none.
+    #[doc(hidden)]
+    pub fn of_own_node<F>(
+        open: impl Fn() -> F + Send + Sync + 'static,
+        health: impl Fn() -> Option<HealthForm> + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = io::Result<DuplexStream>> + Send + 'static,
+    {
+        let mut builder = Self::builder().address(Address::of_own_node());
+        builder.embedded.push(EmbeddedNode::new(Address::of_own_node(), open));
+        let mut client = builder.build().expect("the client has an address, and reads no file");
+        let inner = Arc::get_mut(&mut client.inner).expect("the client has no clone yet");
+        inner.own_health = Some(OwnHealth(Arc::new(health)));
+        client
     }
 }

@@ -91,6 +91,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<HealthForm, ClientError> {
+        if let Some(health) = self.inner.own_health.as_ref().and_then(|health| (health.0)()) {
+            return Ok(health);
+        }
         self.get_node_view("/health", Some(StatusCode::SERVICE_UNAVAILABLE)).await
     }
 

@@ -252,14 +252,22 @@ impl ClientError {
     }
 
     /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been
-    /// replaced by another cluster.
+    /// replaced by another cluster. Nor does it help the client of an embedded node that was removed, which
+    /// reaches no other member.
     pub fn is_outage(&self) -> bool {
         // The client's cluster counts as replaced if another cluster answered and no address was
         // unresponsive. If an address was unresponsive, the client's cluster may still come back there, so
         // waiting may help. Waiting never helps after `aspen-node recover`, which permanently gives the
         // cluster a new ID.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
-        self.is_unavailable() && !is_replaced && !self.is_after_recovery()
+        self.is_unavailable() && !is_replaced && !self.is_permanent()
+    }
+
+    /// Whether the client will never reach its cluster again: the cluster was recovered, or the client's only
+    /// way into it is an embedded node that was removed.
+    pub(super) fn is_permanent(&self) -> bool {
+        let is_own_node = matches!(self, Self::Refused { address, .. } if address.is_own_node());
+        self.is_after_recovery() || is_own_node && self.code() == aspen_model::code::REMOVED
     }
 
     /// Whether a task in the background tries again after this error. It does after an outage, but not after

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::{fmt, io};
 
+use aspen_model::json::HealthForm;
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::DuplexStream;
@@ -36,6 +37,16 @@ impl EmbeddedNode {
             Box::pin(async { Ok(Box::new(TokioIo::new(stream.await?)) as Box<dyn AnyStream>) })
         };
         Self { address, open: Arc::new(open) }
+    }
+}
+
+/// Returns the health of a client's own node while that takes no connections, and otherwise `None`.
+#[derive(Clone)]
+pub(crate) struct OwnHealth(pub(crate) Arc<dyn Fn() -> Option<HealthForm> + Send + Sync>);
+
+impl fmt::Debug for OwnHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnHealth").finish_non_exhaustive()
     }
 }
 

@@ -201,12 +201,13 @@ impl KvClient {
     }
 
     /// Like [`Self::await_end_of`], but waits through outages, and returns the loss of the key as an error.
-    /// It also returns after a disaster recovery, which may have lost the key.
+    /// It also returns after a disaster recovery, which may have lost the key, and if the client's own node
+    /// was removed.
     async fn loss_of(self, key: Bytes, is_same: impl Fn(&KeyValue) -> bool + Copy) -> ClientError {
         loop {
             match Box::pin(self.await_end_of(&key, is_same)).await {
                 Ok(()) => return ClientError::OutOfQueue { key },
-                Err(error) if error.is_after_recovery() => return error,
+                Err(error) if error.is_permanent() => return error,
                 // The key also counts as lost if the renewals of its lease, which run concurrently, fail for
                 // too long.
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,

@@ -198,6 +198,7 @@ struct Inner {
     http: Arc<Http>,
     sessions: SessionPool,
     revocations: Revocations,
+    own_health: Option<in_process::OwnHealth>,
     /// The newest revision that this client has seen.
     seen: AtomicU64,
     timeout: Duration,

@@ -59,12 +59,14 @@ mod handle;
 mod life;
 pub(crate) mod private_dir;
 mod reload;
+mod standing;
 
 pub use self::builder::Builder;
 pub use self::error::{Error, ErrorKind};
 pub use self::handle::BootstrapHandle;
 pub(crate) use self::life::Life;
 pub use self::reload::Reloaded;
+pub use self::standing::{Standing, StandingKind};
 
 // Programs rely on these traits, and a new private field or local variable could remove them.
 const _: () = {

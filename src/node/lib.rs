@@ -85,6 +85,7 @@ use self::tasks::Tasks;
 use self::tasks::list::Member;
 use crate::config::{Loaded, Storage};
 use crate::metrics::Metrics;
+pub use aspen_service::replica::standing::Standing;
 
 /// What the host of a node passes to each start. The host is `aspen-node`, or a program that embeds the node.
 pub struct HostContext {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use aspen_api::ApiState;
 use aspen_model::RangeRequest;
+use aspen_service::replica::standing::Standing;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
@@ -79,11 +80,20 @@ impl Readiness {
         }
     }
 
-    /// Waits until the node is ready.
-    pub async fn wait(self) {
+    /// The state of the client API, unless the node has not begun to serve, or has stopped.
+    pub fn api(&self) -> Option<Arc<ApiState>> {
+        self.api.get()?.upgrade()
+    }
+
+    /// Waits until the node is ready. Fails with the reason if the node was removed.
+    pub async fn wait(self) -> Result<(), String> {
         while self.check().await.is_err() {
+            if let Some(api) = self.api().filter(|api| api.standing() == Standing::Removed) {
+                return Err(api.cluster.status().base.detail);
+            }
             sleep(Duration::from_millis(PAUSE_MS)).await;
         }
+        Ok(())
     }
 
     async fn check(&self) -> Result<(), String> {
@@ -93,7 +103,7 @@ impl Readiness {
         if let Some(reason) = *self.unapplied.borrow() {
             return Err(reason.to_owned());
         }
-        let Some(api) = self.api.get().and_then(Weak::upgrade) else {
+        let Some(api) = self.api() else {
             return Err(systemd::last_status().unwrap_or_else(|| "it is starting".to_owned()));
         };
         let status = api.cluster.status();

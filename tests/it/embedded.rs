@@ -8,6 +8,7 @@ mod lifecycle;
 mod locks;
 mod member;
 mod reload;
+mod standing;
 mod start;
 mod testing;
 mod watches;

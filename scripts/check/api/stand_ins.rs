@@ -13,6 +13,7 @@ pub struct ProgramReloads;
 pub struct SecretKey;
 pub struct SettingsSource;
 pub struct Stage;
+pub struct Standing;
 pub struct TempDir;
 
 pub mod bootstrap {}

@@ -153,7 +153,7 @@ impl KvClient {
                     Err(error @ ClientError::OutOfQueue { .. }) => return Err(error),
                     // Keep waiting during an outage. The wait ends if the lease renewals, which run
                     // concurrently, fail for too long.
-                    Err(error) if error.is_unavailable() && !error.is_after_recovery() => {}
+                    Err(error) if error.is_unavailable() && !error.is_permanent() => {}
                     turn => return turn,
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;

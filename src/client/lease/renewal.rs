@@ -112,7 +112,7 @@ impl Renewal {
                         return Ok(());
                     }
                 }
-                Ok(Err(error)) if is_lease_gone(&error) || error.is_after_recovery() => {
+                Ok(Err(error)) if is_lease_gone(&error) || error.is_permanent() => {
                     self.end();
                     return Err(error);
                 }

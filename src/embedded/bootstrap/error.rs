@@ -33,6 +33,9 @@ pub enum ErrorKind {
     Stuck,
     /// The program has stopped the node before it reached the state that was awaited.
     Stopped,
+    /// The node was removed from its cluster, or a recovery has replaced that cluster. It still runs, and a
+    /// new start changes nothing. The message says how the machine can return.
+    Removed,
 }
 
 impl Error {

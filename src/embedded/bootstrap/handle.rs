@@ -27,9 +27,10 @@ pub struct BootstrapHandle {
 
 impl BootstrapHandle {
     pub(super) fn new(life: Arc<Life>, own_dir: Option<RemoveOnDrop>) -> Self {
-        let node = life.clone();
-        let client = KvClient::builder().in_process(move || connect(node.clone())).build();
-        Self { life, client: client.expect("the client has an address, and reads no file"), own_dir }
+        let (node, asked) = (life.clone(), life.clone());
+        let client =
+            KvClient::of_own_node(move || connect(node.clone()), move || asked.health_without_ports());
+        Self { life, client, own_dir }
     }
 
     /// A client of this node, which is cheap to clone. It needs no port and no token, and has all
@@ -37,7 +38,7 @@ impl BootstrapHandle {
     ///
     /// It reaches the cluster only through this node, and keeps working after the node has healed. Once the
     /// node has ended, its calls, locks and mirrors fail with the code `node_ended`. A new start has a new
-    /// client.
+    /// client. On a removed member they fail with `removed`, and do not wait as they do through an outage.
     pub fn client(&self) -> &KvClient {
         &self.client
     }
@@ -55,11 +56,11 @@ impl BootstrapHandle {
     }
 
     /// Waits until the node is a member of a cluster with a leader, has caught up, and has answered a
-    /// linearizable read. There is no time limit, and the log says what the node waits for.
+    /// linearizable read. There is no time limit, and [`Self::standing`] says what the node waits for.
     ///
     /// # Errors
     ///
-    /// If the node has ended.
+    /// If the node has ended, or was [removed](super::ErrorKind::Removed).
     pub async fn ready(&self) -> Result<(), Error> {
         self.life.ready().await
     }

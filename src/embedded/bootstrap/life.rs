@@ -55,7 +55,7 @@ pub(crate) struct Life {
     stop: Stop,
     /// Set once the program has asked for a stop that first awaits these revocations.
     stop_after: SetOnce<Revocations>,
-    stage: watch::Sender<Stage>,
+    pub(super) stage: watch::Sender<Stage>,
     end: SetOnce<Result<(), Error>>,
     thread: Mutex<Option<thread::JoinHandle<()>>>,
 }
@@ -200,7 +200,7 @@ impl Life {
 
     /// Waits until the node's ports are open, or it waits for its cluster.
     pub(super) async fn started(&self) -> Result<(), Error> {
-        let is_started = |stage: &Stage| matches!(stage, Stage::WaitsForCluster | Stage::Up(_));
+        let is_started = |stage: &Stage| matches!(stage, Stage::WaitsForCluster(_) | Stage::Up(_));
         self.while_alive(self.await_stage(is_started)).await.map(drop)
     }
 
@@ -214,8 +214,8 @@ impl Life {
     pub(super) async fn ready(&self) -> Result<(), Error> {
         loop {
             let mut changes = self.stage.subscribe();
-            if self.while_alive(self.ports().await?.await_ready()).await? {
-                return Ok(());
+            if let Some(ready) = self.while_alive(self.ports().await?.await_ready()).await? {
+                return ready.map_err(|reason| Error::new(ErrorKind::Removed, reason));
             }
             // The node's runtime has ended. Wait for the stage to show that, unless it already does.
             self.while_alive(changes.changed()).await?.ok();
@@ -240,7 +240,7 @@ impl Life {
             _ if self.end.initialized() => "the node has ended",
             Stage::Up(ports) => return ports.connect().await,
             Stage::Starting => "the node is starting",
-            Stage::WaitsForCluster => "the node waits for its cluster",
+            Stage::WaitsForCluster(_) => "the node waits for its cluster",
             Stage::Stopping => "the node is stopping",
         };
         Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason))

@@ -252,7 +252,7 @@ impl Starting {
             State::Redeeming => systemd::show(&self.status.message()),
             _ => {
                 if state != State::Examining {
-                    self.stage.send_replace(Stage::WaitsForCluster);
+                    self.stage.send_replace(Stage::WaitsForCluster(self.status.clone()));
                 }
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
             }
