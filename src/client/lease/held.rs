@@ -84,7 +84,10 @@ impl KvClient {
     ) -> Result<Result<Held, KeyValue>, ClientError> {
         let mut lease = OwnedLease::new(self, None);
         let held = self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut lease.id, give_up).await?;
-        lease.disown();
+        // After a failed release, dropping the lease revokes it in the background.
+        if held.is_ok() {
+            lease.disown();
+        }
         Ok(held)
     }
 
@@ -114,7 +117,9 @@ impl KvClient {
             Some(holder) = Box::pin(other_holder) => holder?,
         };
         // Ignore a failed release: this client's key still leaves the queue when its lease expires.
-        held.release().await.ok();
+        if held.release().await.is_ok() {
+            *lease = None;
+        }
         Ok(Err(holder))
     }
 

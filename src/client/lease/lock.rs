@@ -111,7 +111,10 @@ impl KvClient {
     pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Option<Lock>, ClientError> {
         loop {
             let tried = self.hold_unless(name.as_ref().to_vec(), Bytes::new(), ttl_s, std::future::ready(()));
-            let Ok(held) = tried.await? else { return Ok(None) };
+            // The calls that take a free lock wait through an outage. Any other fails first, with its reason.
+            let limit = self.inner.timeout.saturating_mul(2);
+            let late = |_| self.unanswered(limit, "the cluster did not confirm that the lock is free");
+            let Ok(held) = tokio::time::timeout(limit, tried).await.map_err(late)?? else { return Ok(None) };
             if let Some(lock) = self.keep_lock(held) {
                 return Ok(Some(lock));
             }
