@@ -99,7 +99,8 @@ pub(super) fn save_ca(globals: &Globals, directory: &Path) -> io::Result<()> {
     let is_source =
         globals.ca_cert.as_ref().is_some_and(|source| source.canonicalize().ok() == path.canonicalize().ok());
     if !is_source
-        && globals.addresses().iter().any(Address::has_tls)
+        // A lent command reaches its node without TLS, but the program that gets the files does not.
+        && (globals.addresses().iter().any(Address::has_tls) || crate::host::is_lending() && globals.trusted_secrets().is_some())
         && let Some(ca) = trusted_ca(globals).map_err(io::Error::other)?
     {
         draft(directory, &ca, 0o644)?.persist(path)?;

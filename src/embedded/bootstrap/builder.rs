@@ -131,13 +131,13 @@ impl Builder {
         self.load()
     }
 
-    /// Returns the settings with which the node would start. It creates no temporary directory.
+    /// Returns the settings that the operator's commands use. It creates no temporary directory.
     #[cfg(feature = "commands")]
     pub(super) fn into_config(mut self) -> Result<aspen_node::config::Config, Error> {
         if let Some(dir) = self.data_dir.take() {
             self.set_data_dir_first(dir)?;
         }
-        Ok(self.load()?.config)
+        self.settings.load_for_command().map_err(|error| Error::new(ErrorKind::InvalidSettings, error))
     }
 
     fn set_data_dir_first(&mut self, dir: PathBuf) -> Result<(), Error> {

@@ -1,7 +1,6 @@
 //! Lends the operator's commands to the program. It passes the builder's settings to the code of `aspen` and
 //! of `aspen-node`, and implements no command itself.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::{process, thread};
 
@@ -66,15 +65,14 @@ impl Builder {
 fn run(builder: Builder, program: &Program<'_>, arguments: &[OsString]) -> u8 {
     // The help needs no valid settings, so the arguments come first.
     let command = lent::parse::<Command>(program.name, arguments);
-    let config = match builder.command_socket().into_config() {
-        Ok(config) => config,
-        Err(error) => return program.fail(&error, REFUSED),
-    };
-    match command {
-        Parsed::Offline(command) => program.run(&command, |flags| {
-            Ok::<_, Infallible>(flags.data_dir.as_ref().unwrap_or(&config.data_dir).clone())
+    let config = builder.command_socket().into_config();
+    match (command, config) {
+        (Parsed::Offline(command), config) => program.run(&command, |flags| match &flags.data_dir {
+            Some(dir) => Ok(dir.clone()),
+            None => config.as_ref().map(|config| config.data_dir.clone()),
         }),
-        Parsed::Client(cli) => match node_of(config) {
+        (Parsed::Client(_), Err(error)) => program.fail(&error, REFUSED),
+        (Parsed::Client(cli), Ok(config)) => match node_of(config) {
             Some(node) => lent::run(*cli, node).map_or_else(|error| cannot_start(program, &error), u8::from),
             None => {
                 program.fail(&"the full path of data_dir is not UTF-8. Choose another directory", REFUSED)

@@ -37,6 +37,37 @@ impl ProgramSettings {
     ///
     /// [`ConfigError`], which names the setting or the file, and what is allowed.
     pub fn load(&self) -> Result<Loaded, ConfigError> {
+        let mut loaded = self.merge()?;
+        if let Some(text) = &self.cluster_secret {
+            loaded.give_cluster_secret(text)?;
+        }
+        validate::check(&loaded, validate_peer)?;
+        make_paths_absolute(&mut loaded.config);
+        // Forget the settings that have no effect, so that no reload compares them and no bundle shows them.
+        let unused = loaded.config.lacks_client_port.then_some("http_addr");
+        for name in unused.into_iter().chain(["log_filter", "log_format"]) {
+            loaded.values.remove(name);
+        }
+        Ok(loaded)
+    }
+
+    /// Loads the settings for one of the operator's commands. It reads no secret and validates little,
+    /// because `recover` must also run if a secret is out of reach, and `keygen` before its file exists.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`], if the settings cannot be parsed, or name no directory.
+    pub fn load_for_command(&self) -> Result<Config, ConfigError> {
+        let mut loaded = self.merge()?;
+        if let Some(text) = &self.cluster_secret {
+            // A command that needs the secret says that it has found none.
+            loaded.give_cluster_secret(text).ok();
+        }
+        make_paths_absolute(&mut loaded.config);
+        Ok(loaded.config)
+    }
+
+    fn merge(&self) -> Result<Loaded, ConfigError> {
         let file = self.file.as_deref().map(layers::file).transpose()?;
         let program = layers::program(&self.values)?;
         let over = |defaults: &Layer| {
@@ -60,9 +91,6 @@ impl ProgramSettings {
             let reason = "only a lone node in memory can do without data_dir. A member of a cluster keeps its key and its former IDs there";
             return Err(loaded.refused("storage", reason));
         }
-        if let Some(text) = &self.cluster_secret {
-            loaded.give_cluster_secret(text)?;
-        }
         loaded.config.has_command_socket = self.has_command_socket;
         if loaded.origin("data_dir") == Origin::Default && self.has_command_socket {
             let reason =
@@ -71,17 +99,14 @@ impl ProgramSettings {
         }
         let home = std::env::var_os("HOME").map(|home| ("HOME".into(), home));
         home::expand(&mut loaded, home.as_slice())?;
-        validate::check(&loaded, validate_peer)?;
-        // The program may change its working directory while the node runs.
-        for (_, path) in loaded.config.paths_mut() {
-            *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
-        }
-        // Forget the settings that have no effect, so that no reload compares them and no bundle shows them.
-        let unused = loaded.config.lacks_client_port.then_some("http_addr");
-        for name in unused.into_iter().chain(["log_filter", "log_format"]) {
-            loaded.values.remove(name);
-        }
         Ok(loaded)
+    }
+}
+
+/// The program may change its working directory while the node runs.
+fn make_paths_absolute(config: &mut Config) {
+    for (_, path) in config.paths_mut() {
+        *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
     }
 }
 

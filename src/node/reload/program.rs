@@ -75,6 +75,9 @@ impl ProgramReloads {
             if (&old.data_dir, old.storage) != (&new.data_dir, new.storage) {
                 return Err("data_dir or storage differs from that of the running node".to_owned());
             }
+            if old.has_command_socket != new.has_command_socket {
+                return Err("command_socket differs from that of the running node".to_owned());
+            }
             state.offer = Some(Offer { settings, reply, _turn: turn });
             self.asked.notify_one();
         }

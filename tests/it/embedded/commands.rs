@@ -78,6 +78,8 @@ fn a_host_recovers_from_a_lost_quorum() {
     survivor.run("recover --yes").assert(2, "is running");
     survivor.stop();
 
+    // The secret may come from a volume or a variable that only the running service has.
+    std::fs::remove_file(survivor.path("secret")).unwrap();
     let preview = survivor.run("recover");
     preview.assert_only_host();
     let suggested = preview.out.lines().last().unwrap().trim().strip_prefix(&name).unwrap();
@@ -86,6 +88,7 @@ fn a_host_recovers_from_a_lost_quorum() {
     recovered.assert_only_host();
     let report: Value = serde_json::from_str(&survivor.ok("verify --json")).unwrap();
     assert_eq!(report["keys"], 1);
+    write_secret(&survivor.path("secret"), SECRET);
     survivor.start();
     assert_eq!(survivor.ok("get a"), "kept");
     survivor.ok("put a new");
@@ -241,6 +244,9 @@ fn the_commands_have_all_permissions_unless_they_log_in() {
     site.ok("auth enable");
     site.ok("put a 1");
     site.ok("backup copy.aspen");
+    site.ok("client add app --prefix /app/ --token");
+    site.ok("client rotate app --out app");
+    assert_eq!(std::fs::read_to_string(site.path("app/ca.pem")).unwrap().trim(), site.ok("ca"));
     assert_eq!(site.run("--user ann --password-file password put a 2").code, 4);
 }
 

@@ -118,6 +118,7 @@ async fn a_reload_reads_files_again_and_a_refused_one_leaves_the_node_ready() {
         (builder.clone().set("secret_key_file", file.display()), "secret_key_file"),
         (with_token(Builder::on_disk(dir.path().join("other"))), "data_dir"),
         (with_token(Builder::in_memory()), "storage"),
+        (builder.clone().command_socket(), "socket"),
     ] {
         let error = in_time(node.reload(refused)).await.unwrap_err();
         assert!(error.kind() == ErrorKind::InvalidSettings && error.to_string().contains(part), "{error}");
