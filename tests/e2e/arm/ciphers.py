@@ -14,9 +14,10 @@ from aioquic.quic.packet import QuicFrameType, pull_quic_header
 from aioquic.tls import CipherSuite
 from host import PATIENCE_S, Host
 from scenario import phase
-from secured import Secured
-from stores import founder_command, write_settings
+from stores import Secured, founder_command, write_settings
 
+# An emulated member needs the long timeouts of `wan`.
+EMULATED_SETTINGS = "network_profile = 'wan'"
 TLS_PORT = 4701
 PEER_PORT = 4702
 TLS_RECORD_HEADER_BYTES = 5
@@ -62,7 +63,7 @@ def offer_over_quic(host: Host, command: str) -> list[int]:
 
 def served_cipher(host: Host, program: str) -> str:
     """The cipher that a client gets which prefers AES, as OpenSSL does."""
-    with Secured(host, [program]) as store:
+    with Secured(host, [program], EMULATED_SETTINGS) as store:
         name, port = store.address(1).split(":")
         with store.tls.wrap_socket(socket.create_connection((name, int(port))), server_hostname=name) as connection:
             return connection.cipher()[0]

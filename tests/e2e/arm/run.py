@@ -10,11 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from ciphers import choose_ciphers
+from ciphers import EMULATED_SETTINGS, choose_ciphers
 from host import Host, wait_for
 from scenario import note, phase, run
-from secured import Secured
-from stores import Store
+from stores import Secured, Store
 
 FIXTURES = Path(__file__).resolve().parents[2] / "fixtures"
 ON_ARM = f"qemu-aarch64 -L /usr/aarch64-linux-gnu {sys.argv[1]}/"
@@ -98,7 +97,7 @@ def heal(store: Secured, member: int) -> None:
 def run_mixed_cluster(host: Host) -> None:
     written: dict[str, str] = {}
     with phase("two x86 members and an ARM member form a cluster with auto_tls"):
-        store = Secured(host, ["aspen-node", "aspen-node", f"{ON_ARM}aspen-node"])
+        store = Secured(host, ["aspen-node", "aspen-node", f"{ON_ARM}aspen-node"], EMULATED_SETTINGS)
     with store:
         for member in store.members:
             with phase(f"all members take writes while member {member} leads"):

@@ -29,23 +29,13 @@ def paused(store, member):
 
 
 @contextmanager
-def cut_off(store, member):
-    """The other members no longer reach it, but clients do."""
-    port = store.address(member).split(":")[1]
-    rules = f"type filter hook input priority 0; udp dport {port} drop; udp sport {port} drop;"
-    store.host.run(f"nft 'table inet cut {{ chain input {{ {rules} }}; }}'")
-    yield
-    store.host.run("nft delete table inet cut")
-
-
-@contextmanager
 def wiped(store, member, replacement=None):
     """It stays cut off at first, so that clients meet it before it has healed."""
     store.programs[member].crash()
     shutil.rmtree(f"aspen{member}")
     if replacement:
         os.rename(replacement, f"aspen{member}")
-    with cut_off(store, member):
+    with store.cut_off(member):
         store.launch(member)
         wait_for(f"member {member} to listen", lambda: store.request(member, "/version"))
         yield
@@ -77,7 +67,7 @@ def play():
         clients = Clients(store)
     kinds = []
     for number in range(1, faults_count + 1):
-        kinds = kinds or chance.sample([killed, paused, cut_off, wiped, rolled_back], 5)
+        kinds = kinds or chance.sample([killed, paused, Aspen.cut_off, wiped, rolled_back], 5)
         fault, member = kinds.pop(), chance.choice(store.members)
         role = "the leader" if store.leader() == member else "a follower"
         with phase(f"fault {number}: member {member}, {role}, is {fault.__name__.replace('_', ' ')}"):

@@ -1,8 +1,8 @@
 """Starts, awaits, stops and kills the members of test clusters, and forms those clusters.
 
-`Aspen` and `Etcd` are ready to use, on fixed ports in a scenario's own network. A scenario with other hosts or commands
-derives a class from `Cluster`, and lists its members with `write_settings` or `write_initial_cluster`. All of these
-keep their files in the working directory. A suite that has no network of its own uses `start_joined`.
+`Aspen`, `Secured` and `Etcd` are ready to use, on fixed ports in a scenario's own network. A scenario with other hosts
+or commands derives a class from `Cluster`, and lists its members with `write_settings` or `write_initial_cluster`. All
+of these keep their files in the working directory. A suite that has no network of its own uses `start_joined`.
 """
 
 import json
@@ -14,8 +14,8 @@ import signal
 import ssl
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
@@ -141,6 +141,15 @@ class Store(Cluster[int]):
 
         return wait_for("a leader", find)
 
+    @contextmanager
+    def cut_off(self, member: int) -> Iterator[None]:
+        """Drops the member's UDP packets, so that Aspen's other members no longer reach it, but clients do."""
+        port = self.address(member).split(":")[1]
+        rules = f"type filter hook input priority 0; udp dport {port} drop; udp sport {port} drop;"
+        self.host.run(f"nft 'table inet cut {{ chain input {{ {rules} }}; }}'")
+        yield
+        self.host.run("nft delete table inet cut")
+
     def peak_memory_mb(self) -> int:
         """The highest VmHWM of the running members. It includes the resident pages of mapped files."""
         statuses = (Path(f"/proc/{self.programs[member].pid}/status").read_text() for member in self.running())
@@ -215,6 +224,57 @@ class MeasuredAspen(Aspen):
     """A cluster with the default number of threads, for results that are published."""
 
     mixes_threads = False
+
+
+class Secured(Store):
+    """A cluster with a list of addresses, one secret and `auto_tls`, in which each member runs the given program.
+
+    It writes the files `ca.pem` and `token`, with which `aspen` administers it.
+    """
+
+    scheme = "https"
+
+    def __init__(self, host: Host, programs: Sequence[str] = ("aspen-node",) * 3, settings: str = ""):
+        super().__init__(host, len(programs))
+        self.program_of = dict(zip(self.members, programs, strict=True))
+        self.settings = f"auto_tls = true\nstorage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n{settings}\n"
+        write_secret("secret")
+        self.write_list()
+        Path("ca.pem").write_text(host.run("aspen ca --cluster-secret-file secret"))
+        self.token = host.run("aspen token --cluster-secret-file secret")
+        Path("token").touch(0o600)
+        Path("token").write_text(self.token)
+        self.tls = ssl.create_default_context(cafile="ca.pem")
+        self.start(self.members)
+
+    def write_list(self) -> None:
+        """Writes the present members and settings into aspen.toml."""
+        write_initial_cluster(list(map(self.address, self.members)), self.settings)
+
+    def command(self, member: int) -> str:
+        address, program = self.address(member), self.program_of[member]
+        threads = threads_flag(member) if program == "aspen-node" else ""
+        files = f"--config aspen.toml --data-dir aspen{member}"
+        return f"{program} {files} --http-addr {address} --iroh-addr {address} {threads}"
+
+    def answer(self, member: int, path: str, body: dict[str, Any] | None = None) -> Any:
+        return wait_for(f"{path} at member {member}", lambda: self.request(member, path, body))
+
+    def node_id(self, member: int) -> int:
+        return self.answer(member, "/cluster")["node_id"]
+
+    def term_as_leader(self, member: int) -> str | None:
+        status = self.answer(member, "/v3/maintenance/status", {})
+        return status["raftTerm"] if status.get("leader") == status["header"]["member_id"] else None
+
+    def make_leader(self, member: int) -> str:
+        """Returns the term in which the member leads."""
+
+        def transfer() -> str | None:
+            self.request(self.leader(), "/transfer-leader", {"to": self.node_id(member)})
+            return self.term_as_leader(member)
+
+        return wait_for(f"member {member} to lead", transfer)
 
 
 class Etcd(Store):
