@@ -16,14 +16,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 source scripts/lib/isolated.sh
-
-GO_VERSION=1.24
-# The compiler, and the sources that the client imports.
-GO_PACKAGES=(
-  golang-"$GO_VERSION"-{go,src} golang-etcd-server-dev golang-google-{genproto,grpc,protobuf}-dev
-  golang-golang-x-{net,sys,text}-dev golang-go.uber-{atomic,multierr,zap}-dev
-  golang-github-{coreos-go-semver,coreos-go-systemd,gogo-protobuf,golang-protobuf-1-5}-dev
-)
+source scripts/lib/go-clients.sh
 
 usage='^( --check| --prepare|( crowd| crowd --store (aspen|etcd)| logins)?( --clients ([1-9][0-9]*))?)$'
 if [[ ! ${*:+ $*} =~ $usage ]]; then
@@ -40,17 +33,9 @@ open_files=$((4 * clients + 4000))
 (($(ulimit -Hn) >= open_files)) || cannot "$clients clients need a hard limit of $open_files open files"
 ulimit -Sn hard
 
-tools="$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/go-$GO_VERSION")"
-if [[ ! -e $tools/unpacked ]]; then
-  require unpack_debian trixie "$tools" "${GO_PACKAGES[@]}"
-  touch "$tools/unpacked"
-fi
+prepare_go
 exit_if_setup_only "$@"
-# Without modules, Go resolves an import with /v3 only for a package in the GOPATH that has a go.mod.
-install -D -m 644 -t "$tools/usr/share/gocode/src/fleet" tests/e2e/fleet/fleet.go
-echo 'module fleet' >"$tools/usr/share/gocode/src/fleet/go.mod"
-env -i "GOROOT=$tools/usr/lib/go-$GO_VERSION" "GOPATH=$tools/usr/share/gocode" "GOCACHE=$tools/cache" GO111MODULE=off \
-  CGO_ENABLED=0 "$tools/usr/lib/go-$GO_VERSION/bin/go" build -o "$tools/fleet" fleet
+build_go_program fleet 3.5 tests/e2e/fleet/fleet.go
 find_release_binaries
-[[ ${1:-} == logins ]] || run_scenario tests/e2e/fleet/crowd.py "$tools/fleet" "$clients" "$store"
-[[ ${1:-} == crowd ]] || run_scenario tests/e2e/fleet/logins.py "$tools/fleet" "$clients"
+[[ ${1:-} == logins ]] || run_scenario tests/e2e/fleet/crowd.py "$GO_TOOLS/fleet" "$clients" "$store"
+[[ ${1:-} == crowd ]] || run_scenario tests/e2e/fleet/logins.py "$GO_TOOLS/fleet" "$clients"
