@@ -47,7 +47,7 @@ declare -A STEPS_OF=(
   [random]='random-tests fuzz-corpus'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first, except for SUITES_THAT_RUN_ALONE.
-  [suites]='sites soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke monitoring nat nix documents deploy memory dependency'
+  [suites]='sites soak hosts turnover kubernetes etcd-clients locks openapi console tls-clients s3 smoke monitoring nat nix documents deploy memory dependency'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
   [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api package'

@@ -57,6 +57,9 @@ jobs:
         with:
           init-shell: none
           post-cleanup: none
+      # Only Debian's apt finds the packages that `turnover` unpacks. Its check for namespaces needs the privileges.
+      - if: matrix.group == 'suites'
+        run: docker run --rm --privileged --volume "$PWD:/aspen" debian:12 /aspen/tests/e2e/turnover/run.sh --prepare
       # This shows that the short tests need no root.
       - if: matrix.group == 'short'
         run: scripts/test.sh
