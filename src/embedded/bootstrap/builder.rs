@@ -81,7 +81,8 @@ impl Builder {
     ///
     /// The node listens on the Unix socket `commands.sock` in its directory, whose path may have any length.
     /// Only the program's user and root can connect, and they have all permissions. A node in memory needs
-    /// the setting `data_dir` for it.
+    /// the setting `data_dir` for it. The socket opens once the node has a cluster. A builder for
+    /// [`BootstrapHandle::reload`] needs this call too.
     pub fn command_socket(mut self) -> Self {
         self.settings.has_command_socket = true;
         self

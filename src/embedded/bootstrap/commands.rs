@@ -44,6 +44,8 @@ impl Builder {
     ///
     /// The commands reach the running node by its [`Self::command_socket`]. They ignore contexts, `ASPEN_*`
     /// variables and any other node on the machine. There is no shell, no `completion` and no `context`.
+    /// Flags such as `--addr` still work, and `ui` serves the console on a local port. If the data directory
+    /// is relative, run the command in the service's working directory.
     ///
     /// Call this early in `main`, with or without a runtime. The command owns the process: it handles
     /// signals, may change the working directory, and runs none of the program's destructors.

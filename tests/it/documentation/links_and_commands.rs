@@ -252,6 +252,7 @@ fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
         ["examples/embedded.rs", "src/embedded/bootstrap.rs", "src/embedded/testing.rs"].map(read).concat();
     let examples = examples + &of_node.replace("//! ", "").replace("//!", "");
     let examples = examples + &read("src/embedded/bootstrap/commands.rs").replace("    /// ", "");
+    let examples = examples + &read("examples/replicated.rs");
     for document in ["docs/client.md", "src/client/README.md", "docs/embedding.md", "README.md"] {
         let text = read(document);
         let blocks: Vec<_> = text.split("```rust\n").skip(1).collect();

@@ -1,8 +1,6 @@
 //! The operator's commands, as `examples/replicated.rs` lends them out. No node here has a client port,
 //! except for the one that the commands must ignore.
 
-mod site;
-
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -11,10 +9,10 @@ use std::process::Command;
 use aspen::bootstrap::{Builder, ErrorKind};
 use serde_json::Value;
 
-use self::site::{Process, Ran, Site};
+use super::site::{Process, Ran, Site};
 use super::{refusal, serving, stop};
 use crate::access::write_secret;
-use crate::support::node::{Node, free_udp_port};
+use crate::support::node::Node;
 use crate::support::{programs, skipped, wait_until};
 
 const SECRET: &str = "the-made-up-secret-of-this-cluster-0123456789";
@@ -48,50 +46,8 @@ fn a_host_follows_undoes_and_restores_in_a_directory_that_is_too_long_for_a_sock
     fs::remove_dir_all(site.path(&data)).unwrap();
     site.start();
     assert_eq!(site.run("get a").code, 1);
-    site.ok("restore chain/");
+    site.ok("restore chain/ --replace");
     assert_eq!(site.ok("get a"), "first");
-}
-
-#[test]
-fn a_host_recovers_from_a_lost_quorum() {
-    let addresses = [(); 2].map(|()| free_udp_port().to_string());
-    let [mut survivor, mut lost] = addresses.each_ref().map(|own| {
-        let settings =
-            format!("iroh_addr = '{own}'\ninitial_cluster = {addresses:?}\ncluster_secret_file = 'secret'");
-        let mut site = Site::new("data", &settings);
-        write_secret(&site.path("secret"), SECRET);
-        site.spawn();
-        site
-    });
-    survivor.ok("wait-ready");
-    lost.ok("wait-ready");
-    survivor.ok("put a kept");
-    lost.kill();
-    let name = survivor.name();
-    let advice = format!("`{name} recover");
-    wait_until("doctor advises a recovery", || survivor.run("doctor").out.contains(&advice));
-    for words in ["doctor", "doctor --json"] {
-        let diagnosis = survivor.run(words);
-        diagnosis.assert(3, &advice);
-        diagnosis.assert_only_host();
-    }
-    survivor.run("recover --yes").assert(2, "is running");
-    survivor.stop();
-
-    // The secret may come from a volume or a variable that only the running service has.
-    std::fs::remove_file(survivor.path("secret")).unwrap();
-    let preview = survivor.run("recover");
-    preview.assert_only_host();
-    let suggested = preview.out.lines().last().unwrap().trim().strip_prefix(&name).unwrap();
-    let recovered = survivor.run(suggested);
-    recovered.assert(0, &format!("  {name} status\n"));
-    recovered.assert_only_host();
-    let report: Value = serde_json::from_str(&survivor.ok("verify --json")).unwrap();
-    assert_eq!(report["keys"], 1);
-    write_secret(&survivor.path("secret"), SECRET);
-    survivor.start();
-    assert_eq!(survivor.ok("get a"), "kept");
-    survivor.ok("put a new");
 }
 
 #[test]

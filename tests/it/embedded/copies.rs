@@ -166,7 +166,7 @@ fn three_copies_keep_one_linearizable_history_under_faults() {
     scene.copies.iter_mut().for_each(ServiceCopy::spawn);
     scene.await_recovery();
 
-    println!("phase: each copy reads every key, and stops at the end of its input");
+    println!("phase: each copy reads every key, and stops in order");
     workload.end();
     scene.copies.iter().for_each(ServiceCopy::await_last_answer);
     scene.copies.iter_mut().for_each(ServiceCopy::stop);

@@ -27,7 +27,7 @@ pub(super) struct ServiceCopy {
     command: Command,
     workload: Arc<Workload>,
     writes: Arc<AtomicU64>,
-    running: Option<(Child, JoinHandle<Option<ChildStdin>>)>,
+    running: Option<(Child, JoinHandle<Option<()>>)>,
 }
 
 impl ServiceCopy {
@@ -80,10 +80,11 @@ impl ServiceCopy {
         wait_within(RECOVERY_TIMEOUT, "the copy answers the last command", || caller.is_finished());
     }
 
-    /// Closes the input after the last answer, and checks that the process then exits without an error.
+    /// Sends SIGTERM after the last answer, and checks that the process then exits without an error.
     pub(super) fn stop(&mut self) {
         let (mut process, caller) = self.running.take().unwrap();
-        let has_answered = caller.join().is_ok_and(|input| input.is_some());
+        let has_answered = caller.join().is_ok_and(|end| end.is_some());
+        kill_process(Pid::from_child(&process), Signal::TERM).unwrap();
         let status = wait_for_exit(&mut process);
         process.kill().ok();
         process.wait().ok();
@@ -123,21 +124,19 @@ impl ServiceCopy {
     }
 }
 
-/// Runs the workload on one process. Returns its input, which is still open, or `None` if the process ends
-/// first.
+/// Runs the workload on one process. Returns `None` if the process ends first.
 fn send_commands(
     mut input: ChildStdin,
     output: ChildStdout,
     workload: &Workload,
     writes: &AtomicU64,
-) -> Option<ChildStdin> {
+) -> Option<()> {
     let mut lines = BufReader::new(output).lines().map(Result::unwrap);
     lines.find(|line| line == FIRST_LINE)?;
     workload.run(writes, |command| {
         input.write_all(format!("{command}\n").as_bytes()).ok()?;
         lines.next()
-    })?;
-    Some(input)
+    })
 }
 
 /// Returns `None` after a timeout, so that the caller can still kill the process.

@@ -1,6 +1,7 @@
 //! A machine that has only `examples/replicated.rs`, and an operator who types its commands.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -8,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::embedded::host::{self, FIRST_LINE};
+use super::host::{self, FIRST_LINE};
 use crate::support::wait_until;
 
 /// The fields are dropped in their order.
@@ -18,6 +19,8 @@ pub(super) struct Site {
     data: PathBuf,
     /// The user who runs the program, unless it is the test's.
     pub(super) user: Option<u32>,
+    /// The address at which the service answers probes, if any.
+    pub(super) probe: Option<SocketAddr>,
     dir: TempDir,
 }
 
@@ -33,8 +36,12 @@ pub(super) struct Ran {
 pub(super) struct Process(Child);
 
 impl Site {
+    pub(super) fn without_settings(data: &str) -> Self {
+        Self { running: None, data: data.into(), user: None, probe: None, dir: tempfile::tempdir().unwrap() }
+    }
+
     pub(super) fn new(data: &str, settings: &str) -> Self {
-        let site = Self { running: None, data: data.into(), user: None, dir: tempfile::tempdir().unwrap() };
+        let site = Self::without_settings(data);
         fs::write(site.path("settings.toml"), settings).unwrap();
         site
     }
@@ -61,7 +68,8 @@ impl Site {
 
     /// Starts the service, and does not wait for it.
     pub(super) fn spawn(&mut self) {
-        self.running = Some(Process::spawn(self.program().stdin(Stdio::piped())));
+        let probe = self.probe.map(|address| ("PROBE_ADDR", address.to_string()));
+        self.running = Some(Process::spawn(self.program().envs(probe).stdin(Stdio::null())));
     }
 
     pub(super) fn start(&mut self) {
@@ -70,9 +78,12 @@ impl Site {
     }
 
     pub(super) fn stop(&mut self) {
-        let mut service = self.running.take().unwrap();
-        drop(service.0.stdin.take());
-        assert!(service.wait().success());
+        assert!(self.running.take().unwrap().terminate().success());
+    }
+
+    /// Waits until the service has exited without an error.
+    pub(super) fn await_exit(&mut self) {
+        assert!(self.running.take().unwrap().wait().success());
     }
 
     pub(super) fn kill(&mut self) {
