@@ -202,7 +202,7 @@ fn the_commands_have_all_permissions_unless_they_log_in() {
     site.ok("backup copy.aspen");
     site.ok("client add app --prefix /app/ --token");
     site.ok("client rotate app --out app");
-    assert_eq!(std::fs::read_to_string(site.path("app/ca.pem")).unwrap().trim(), site.ok("ca"));
+    assert_eq!(std::fs::read_to_string(site.path("app/ca.pem")).unwrap().trim(), site.ok("ca").trim());
     assert_eq!(site.run("--user ann --password-file password put a 2").code, 4);
 }
 
