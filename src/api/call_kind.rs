@@ -7,7 +7,9 @@ pub(crate) enum Way {
     Go,
     /// gRPC from any other client.
     Grpc,
-    /// etcd's JSON gateway.
+    /// etcd's JSON gateway, from Patroni, which names itself in the header `user-agent`.
+    Patroni,
+    /// etcd's JSON gateway, from any other client.
     Gateway,
     /// Aspen's own API, also through a tunnel or from the program that embeds the node.
     Own,

@@ -7,8 +7,9 @@
 //! - etcd's Go client repeats even a write after [`Refusal::no_connection`], and reopens a watch. It ends a
 //!   watch permanently if the node cancels it, or says "no leader".
 //! - Other gRPC clients, such as Python's, never reopen a watch, so their watches wait.
-//! - Patroni before 4.0.6 repeats a refused call on the same member, and moves on only after a timeout. So
-//!   the JSON gateway holds a call before it refuses it.
+//! - Patroni before 4.0.6 repeats a refused call on the same member, and moves on only after a timeout or a
+//!   broken connection. So the JSON gateway holds a call before it refuses it. A node that is outside its
+//!   cluster breaks Patroni's connection instead, which saves that time.
 //! - Aspen's own clients try another member after any transient error.
 //!
 //! # Invariants
@@ -18,10 +19,16 @@
 #[cfg(test)]
 mod tests;
 
+use std::io;
 use std::time::Duration;
 
 use aspen_model::limits::REQUEST_TIMEOUT_MS;
 use aspen_service::replica::standing::Standing;
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::stream;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -61,7 +68,7 @@ pub(crate) fn verdict(standing: Standing, way: Way, need: Need, needs_leader: bo
     use Reply::{Cause, Elsewhere, NoLeader};
     use Standing::{CatchingUp, CutOff, Excluded, Isolated, Removed, Separate, Serving, Waiting};
     use Verdict::{Answer, Refuse, Wait};
-    use Way::{Gateway, Go, Grpc, Own};
+    use Way::{Gateway, Go, Grpc, Own, Patroni};
     let need = if needs_leader && matches!(need, Nothing | Members) { Leader } else { need };
     match (standing, way, need) {
         (Serving | Separate, ..) | (_, _, Nothing) => Answer,
@@ -70,15 +77,15 @@ pub(crate) fn verdict(standing: Standing, way: Way, need: Need, needs_leader: bo
         (Excluded | Removed, Go | Grpc, Watch) => Refuse(HOLD_MS, Elsewhere),
         (Excluded | Removed, Go | Grpc, _) => Refuse(0, Elsewhere),
         (Excluded | Removed, Gateway, _) => Refuse(REQUEST_TIMEOUT_MS, Cause),
-        (Excluded | Removed, Own, _) => Refuse(0, Cause),
+        (Excluded | Removed, Own | Patroni, _) => Refuse(0, Cause),
         (_, _, Members) | (CatchingUp, _, Leader | LeaderStream) => Answer,
 
         // An etcd that has not caught up serves nobody, so the Go client never gets "no leader" from it.
         (Waiting | Isolated | CatchingUp, Go, _) => Refuse(HOLD_MS, Elsewhere),
         (Waiting | Isolated | CatchingUp, Own, Watch) if needs_leader => Refuse(HOLD_MS, Cause),
         (Waiting | Isolated | CatchingUp, Own, Watch) => Refuse(REQUEST_TIMEOUT_MS, Cause),
-        (Waiting | Isolated | CatchingUp, Grpc | Gateway, Watch) => Wait,
-        (Waiting | Isolated | CatchingUp, Gateway, _) => Refuse(REQUEST_TIMEOUT_MS, Cause),
+        (Waiting | Isolated | CatchingUp, Grpc | Gateway | Patroni, Watch) => Wait,
+        (Waiting | Isolated | CatchingUp, Gateway | Patroni, _) => Refuse(REQUEST_TIMEOUT_MS, Cause),
 
         // The stream is not held, so that its client can still renew a short lease on another member.
         (Isolated | CutOff, Go | Grpc, LeaderStream) if needs_leader => Refuse(0, NoLeader),
@@ -168,6 +175,14 @@ impl Shared {
         let end = |standing| end_of(standing, sender.way, need, sender.needs_leader);
         let standing = service.replica.await_standing(|standing| end(standing).is_some()).await;
         self.refusal(end(standing).expect("only such a standing was awaited"))
+    }
+
+    /// Makes the connection break within a refusal for Patroni, if this node is outside its cluster.
+    pub(crate) fn turn_patroni_away(&self, response: &mut Response) {
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE && self.api.standing().is_outside() {
+            let broken = Err::<Bytes, _>(io::Error::other("this node takes no part in its cluster"));
+            *response.body_mut() = Body::from_stream(stream::iter([broken]));
+        }
     }
 
     pub(crate) fn refusal(&self, reply: Reply) -> Refusal {

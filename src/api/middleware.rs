@@ -157,6 +157,9 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
         }
         Err(Unadmitted::Sender(refused)) => refuse(refused),
     };
+    if sender.way == Way::Patroni {
+        shared.turn_patroni_away(&mut response);
+    }
     let status = refusal::counted_status(&response).as_u16();
     let elapsed = sender.trace.began.elapsed();
     pending.note_response(status, elapsed, &mut response);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_model::{KvError, ReplyShare, limits};
 use aspen_store::runtime::boxed_in_place;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -65,7 +65,10 @@ impl Route {
         match self.encoding {
             Encoding::Grpc if headers.contains_key(&OF_GO_CLIENT) => Way::Go,
             Encoding::Grpc => Way::Grpc,
-            Encoding::Json => Way::Gateway,
+            Encoding::Json => match headers.get(header::USER_AGENT) {
+                Some(agent) if agent.as_bytes().starts_with(b"Patroni/") => Way::Patroni,
+                _ => Way::Gateway,
+            },
         }
     }
 

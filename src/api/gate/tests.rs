@@ -3,6 +3,7 @@
 use aspen_service::replica::standing::Standing::{
     self, CatchingUp, CutOff, Excluded, Isolated, Removed, Separate, Serving, Waiting,
 };
+use axum::http::header::USER_AGENT;
 use axum::http::{HeaderMap, HeaderValue};
 
 use super::{Reply, Verdict, end_of, verdict};
@@ -41,10 +42,11 @@ fn all_calls() -> Vec<Call> {
     let table = methods();
     let of_go =
         HeaderMap::from_iter([("client-api-version".parse().unwrap(), HeaderValue::from_static("3.5"))]);
+    let of_patroni = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static("Patroni/3.0.2"))]);
     let mut routes = vec![("/watch".to_owned(), Way::Own, Need::Watch)];
     for path in methods().into_paths() {
         let route = table.find(&path).unwrap().1;
-        for way in [route.way(&HeaderMap::new()), route.way(&of_go)] {
+        for way in [route.way(&HeaderMap::new()), route.way(&of_go), route.way(&of_patroni)] {
             routes.extend(route.needs().map(|need| (path.clone(), way, need)));
         }
     }
@@ -103,7 +105,9 @@ fn no_watch_begins_before_the_node_has_caught_up() {
         |call| !call.has_caught_up() && call.need == Need::Watch,
         |call| match call.way {
             Way::Go => matches!(call.verdict(), Verdict::Refuse(_, Reply::Elsewhere)),
-            Way::Grpc | Way::Gateway => call.verdict() == Verdict::Wait && call.end().is_none(),
+            Way::Grpc | Way::Gateway | Way::Patroni => {
+                call.verdict() == Verdict::Wait && call.end().is_none()
+            }
             Way::Own => call.verdict() != Verdict::Answer,
         },
     );

@@ -1,6 +1,7 @@
 //! What each route answers on a node that was removed, or has not caught up since its start.
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::net::SocketAddr;
 
 use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
@@ -142,6 +143,13 @@ async fn a_removed_member_sends_clients_elsewhere_and_ends_their_streams() {
     assert_eq!(stale_read(removed)["error"]["code"], "removed");
     assert_eq!(removed.get("/watch?key=key").json()["error"]["code"], "removed");
     assert_eq!(removed.post("/v3/watch", &json!({})).json()["message"], "etcdserver: server stopped");
+
+    println!("phase: Patroni gets no complete answer");
+    let request = "POST /v3/kv/range HTTP/1.1\r\nhost: localhost\r\nuser-agent: Patroni/3.0.2\r\ncontent-length: 2\r\n\r\n{}";
+    let (mut connection, mut answer) = (http::connect(addr), String::new());
+    connection.write_all(request.as_bytes()).unwrap();
+    connection.read_to_string(&mut answer).expect("the node closes the connection");
+    assert!(!answer.contains("etcdserver") && !answer.ends_with("\r\n0\r\n\r\n"), "{answer}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
