@@ -32,7 +32,8 @@ pub(super) async fn run(
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
     let token = client.log_in().await?;
-    let (connector, addresses) = (globals.connector()?, globals.addresses());
+    let connector = globals.connector()?;
+    let addresses = globals.addresses();
     let nodes = HttpNodes { addresses, connector, token, cluster_id: client.cluster_id() };
     if args.iroh.is_empty() {
         let plan = plan(&args);

@@ -155,7 +155,8 @@ pub(super) async fn time_to_live(
         node.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
     }
     node.ensure_current(&caller)?;
-    let (ttl, granted_ttl) = (signed(lease.time.left.as_secs()), signed(lease.time.ttl.as_secs()));
+    let ttl = signed(lease.time.left.as_secs());
+    let granted_ttl = signed(lease.time.ttl.as_secs());
     let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: Vec::new() };
     Ok(Answered::Whole(Framed::with_tail(&response, lease.encoded_keys), lease.share))
 }
