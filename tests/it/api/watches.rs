@@ -195,14 +195,10 @@ async fn slow_watchers_of_a_large_revision_hold_no_copy_and_outlive_a_compaction
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lags_reports_no_revision_from_which_a_client_would_get_events_twice() {
-    let mut cluster = Cluster::start(3, &[]).await;
-    cluster.nodes[2].kill();
-    let mut seen = 0;
-    for _ in 0..3 {
-        seen = cluster.client().put("big/key", "v").await.unwrap().revision;
-    }
+    let cluster = Cluster::start(3, &[]).await;
+    // The client has seen three revisions more than the member, which cannot ask a leader about them.
+    let seen = cluster.nodes[2].client().put("big/key", "v").await.unwrap().revision + 3;
     cluster.nodes[..2].iter().for_each(|node| node.signal("STOP"));
-    cluster.nodes[2].start();
 
     println!("phase: the watch resumes at a member that lacks the puts");
     let (mut stream, created_at) = watch(&cluster.nodes[2], of_prefix(seen + 1)).await;
@@ -212,6 +208,9 @@ async fn a_member_that_lags_reports_no_revision_from_which_a_client_would_get_ev
     assert!(next(&mut stream).await.created, "no progress comes first");
 
     cluster.nodes[..2].iter().for_each(|node| node.signal("CONT"));
+    for _ in 0..3 {
+        cluster.client().put("big/key", "v").await.unwrap();
+    }
     let progress = next(&mut stream).await;
     assert_eq!((progress.watch_id, progress.header.unwrap().revision, progress.events.len()), (-1, seen, 0));
 }
