@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use aspen::bootstrap::{BootstrapHandle, Builder, ErrorKind};
-use aspen::model::{ClusterVersion, Role};
+use aspen::model::Role;
 use futures::FutureExt;
 
 use super::{ANY_PORT, Data, client_port, in_time, serving, stop, stored, write};
@@ -31,19 +31,14 @@ fn member(dir: &Path, own: SocketAddr, hosts: &[SocketAddr]) -> Builder {
 async fn a_dead_machine_is_replaced_while_the_survivors_keep_their_clients_and_locks() {
     let (dir, mut written) = (tempfile::tempdir().unwrap(), Data::new());
     let [first, second, dead, new] = [(); 4].map(|()| free_udp_port());
+    // A list removes only a member that the leader has recorded as listed. That is certain for one that has
+    // joined through the list, while an initial member is recorded only seconds after the bootstrap.
+    stop(&serving(Builder::on_disk(dir.path().join(first.port().to_string()))).await).await;
     let mut nodes = Vec::new();
     for own in [first, second, dead] {
-        nodes.push(in_time(member(dir.path(), own, &[first, second, dead]).start()).await.unwrap());
-    }
-    for node in &nodes {
-        in_time(node.ready()).await.unwrap();
+        nodes.push(serving(member(dir.path(), own, &[first, second, dead])).await);
     }
     let client = nodes[0].client().clone();
-    // Lists remove no member at the cluster's first version, which rises only while all members run.
-    eventually("the cluster version has risen", async || {
-        client.status().await.is_ok_and(|status| status.cluster_version == Some(ClusterVersion::NEWEST))
-    })
-    .await;
     write(&client, "key", &mut written).await;
     let lock = client.lock("leader", 600).await.unwrap();
     stop(&nodes.pop().unwrap()).await;
