@@ -36,7 +36,10 @@ async fn a_dead_machine_is_replaced_while_the_survivors_keep_their_clients_and_l
     stop(&serving(Builder::on_disk(dir.path().join(first.port().to_string()))).await).await;
     let mut nodes = Vec::new();
     for own in [first, second, dead] {
-        nodes.push(serving(member(dir.path(), own, &[first, second, dead])).await);
+        nodes.push(in_time(member(dir.path(), own, &[first, second, dead]).start()).await.unwrap());
+    }
+    for node in &nodes {
+        in_time(node.ready()).await.unwrap();
     }
     let client = nodes[0].client().clone();
     write(&client, "key", &mut written).await;
