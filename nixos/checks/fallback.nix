@@ -69,7 +69,8 @@ let
     "a script" = withUnit (aspen: {
       script = "exec ${lib.getExe aspen} --config /etc/other.toml";
     });
-    "another file of settings".environment.etc."aspen/aspen.toml".source = lib.mkForce "/run/aspen.toml";
+    "another file of settings".environment.etc."aspen/aspen.toml".source =
+      lib.mkForce "/run/aspen.toml";
     "a node that runs without its option" = {
       imports = [ tunnel ];
       systemd.services.aspen.wantedBy = [ "multi-user.target" ];

@@ -30,8 +30,7 @@ let
 
   expect = expr: expected: { inherit expr expected; };
   failures = lib.runTests {
-    "test: the package is built from the programs' files" =
-      expect "${package.src}" "${sources.programs}";
+    "test: the package has the programs' files" = expect "${package.src}" "${sources.programs}";
     "test: the programs have no Markdown" = expect (matching ".*\\.md" paths.programs) [ ];
     "test: the programs have no simulation" = expect (matching "tests/sim/.*" paths.programs) [ ];
     "test: the programs have no code of tests" =
