@@ -17,7 +17,7 @@ use crate::support::http::{Answer, request};
 use crate::support::node::{free_tcp_port, free_udp_port};
 use crate::support::{PATIENCE, eventually, eventually_within, wait_until};
 
-const PAGE: &str = include_str!("../../../docs/embedding.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/embedding.md");
 
 /// The page's hosts. Here each is a port of loopback.
 const HOSTS: [&str; 4] = ["berlin", "rome", "oslo", "paris"];
@@ -131,7 +131,8 @@ async fn settle(machines: &[&Machine], written: &mut Data) {
 #[tokio::test]
 async fn a_program_keeps_its_data_through_all_steps_of_the_page() {
     let (machines, backups) = (HOSTS.map(|_| Machine::new()), tempfile::tempdir().unwrap());
-    let mut text = PAGE.replace("/mnt/backup/app", backups.path().to_str().unwrap());
+    let mut text =
+        fs::read_to_string(PAGE).unwrap().replace("/mnt/backup/app", backups.path().to_str().unwrap());
     for (host, machine) in HOSTS.iter().zip(&machines) {
         text = text.replace(&format!("\"{host}\""), &format!("\"{}\"", machine.peer_addr));
     }
