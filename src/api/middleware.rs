@@ -86,7 +86,7 @@ pub(crate) async fn layer(
 
 /// Why a request does not reach its handler.
 enum Unadmitted {
-    /// The node's standing refuses it, whoever has sent it.
+    /// The node's standing refuses it for every sender.
     Standing(Refusal),
     /// Its sender may not access this node.
     Sender(ApiError),

@@ -209,7 +209,7 @@ fn the_commands_have_all_permissions_unless_they_log_in() {
 #[test]
 fn only_the_programs_user_and_root_reach_the_node() {
     const OWNER: u32 = 47_111;
-    const STRANGER: u32 = 47_112;
+    const OTHER_UID: u32 = 47_112;
     if !rustix::process::geteuid().is_root() {
         return skipped(
             "only_the_programs_user_and_root_reach_the_node",
@@ -228,7 +228,7 @@ fn only_the_programs_user_and_root_reach_the_node() {
     for mode in [0o700, 0o755] {
         set_mode(site.path("data"), mode);
         // The other user is even in the owner's group.
-        let refused = Ran::of(site.command("put a 2").uid(STRANGER));
+        let refused = Ran::of(site.command("put a 2").uid(OTHER_UID));
         refused.assert(3, "this user may not use the socket");
         refused.assert(3, "run the command as the program's user, or as root");
     }
