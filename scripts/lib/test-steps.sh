@@ -303,8 +303,13 @@ step_simulate-planted() { step simulate-planted 'that the simulation finds injec
 
 in_deny() { use_tool cargo-deny "$CARGO_DENY_VERSION" && cargo-deny --locked check "$@"; }
 
-# The package alone has the features that `cargo install` and the packages build with.
-check_default_build() { cargo check --locked --package aspen --bins && has_no_warnings default-build; }
+# The package `aspen` alone has the features that `cargo install` and the packages build with.
+# The package `aspen-embedded` alone has those of a program that embeds a node, which lack the command line.
+check_default_build() {
+  cargo check --locked --package aspen --bins &&
+    cargo check --locked --package aspen-embedded &&
+    has_no_warnings default-build
+}
 
 in_rustdoc() { RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked --no-deps --document-private-items; }
 

@@ -367,6 +367,7 @@ pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
 
 /// Like [`lock`], but takes a shared lock, and neither creates nor writes the lock file. Returns `None` if
 /// there is no lock file, as in a copied data directory on which no node has run.
+#[cfg(any(feature = "offline-commands", test))]
 pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, DataDirError> {
     match open_lock(dir, OFlags::RDONLY) {
         // Take a shared lock, because the file is open read-only, and NFS grants an exclusive lock only on a

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
-use aspen_store::files::disk::{Disk, METADATA_FILE, MemoryDisk, RealDisk};
+use aspen_store::files::disk::{Disk, MemoryDisk, RealDisk};
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::state::disk_space::Probe;
 use bytesize::ByteSize;
@@ -224,12 +224,13 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
 /// For a running in-memory node, the refusal also replaces the "directory in use" error, so that the operator
 /// is not told to stop that node. The data directory must be the working directory, and `name` is its path
 /// for the error message.
+#[cfg(feature = "offline-commands")]
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,
 ) -> Result<T, DataDirError> {
     let has_nothing_to_check = match &locked {
-        Ok(_) => !Path::new(METADATA_FILE).exists(),
+        Ok(_) => !Path::new(aspen_store::files::disk::METADATA_FILE).exists(),
         Err(error) => matches!(error, DataDirError::InUse { .. }),
     };
     if has_nothing_to_check && Record::read(Path::new(".")).is_ok_and(|record| record.is_in_memory) {

@@ -5,7 +5,6 @@ use std::{fs, io};
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd, siginfo};
-use rustix::process::{Gid, Uid};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
@@ -27,7 +26,10 @@ pub(crate) fn magic_number(dir: &Path) -> Option<i128> {
 }
 
 /// Drops root's privileges permanently.
+#[cfg(feature = "offline-commands")]
 pub(crate) fn become_user(uid: u32, gid: u32) -> io::Result<()> {
+    use rustix::process::{Gid, Uid};
+
     rustix::thread::set_thread_groups(&[])?;
     rustix::thread::set_thread_gid(Gid::from_raw(gid))?;
     rustix::thread::set_thread_uid(Uid::from_raw(uid))?;

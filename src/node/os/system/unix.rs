@@ -33,6 +33,7 @@ pub(crate) fn magic_number(_dir: &Path) -> Option<i128> {
     None
 }
 
+#[cfg(feature = "offline-commands")]
 pub(crate) fn become_user(_uid: u32, _gid: u32) -> io::Result<()> {
     Err(io::Error::new(ErrorKind::Unsupported, "Aspen does that only on Linux"))
 }
