@@ -22,6 +22,7 @@ mod tests;
 use std::io;
 use std::time::Duration;
 
+use aspen_model::KvError;
 use aspen_model::limits::REQUEST_TIMEOUT_MS;
 use aspen_service::replica::standing::Standing;
 use axum::body::Body;
@@ -104,6 +105,12 @@ fn end_of(standing: Standing, way: Way, need: Need, needs_leader: bool) -> Optio
         Verdict::Refuse(_, reply) if standing.is_cut_off() && needs_leader && way.is_grpc() => Some(reply),
         _ => None,
     }
+}
+
+/// Whether the error says that no leader has taken the request. If one may have, the error is another.
+pub(crate) fn lacks_cluster(error: &KvError) -> bool {
+    use KvError::{MemberRefused, NoQuorum, NotInitialized, Removed};
+    matches!(error, NoQuorum { .. } | NotInitialized | MemberRefused { .. } | Removed { .. })
 }
 
 impl ApiState {

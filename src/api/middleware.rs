@@ -29,7 +29,8 @@ use super::error::{ApiError, InternalCause};
 use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::{Audience, MONITORING_PATHS, Policy};
-use crate::call_kind::Way;
+use crate::call_kind::{Need, Way};
+use crate::gate::lacks_cluster;
 use crate::idling::may_idle;
 use crate::refusal::{self, Refusal};
 use crate::server::connection::Channel;
@@ -116,7 +117,10 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let is_gated = sender.way != Way::Own && kind != Kind::Probes && !shared.api.standing().answers_all();
     let passed = if is_gated { Box::pin(shared.pass_unread(sender)).await } else { Ok(()) };
     let admitted = match passed {
-        Ok(()) => admit(shared, route, kind, &head, sender).await.map_err(Unadmitted::Sender),
+        Ok(()) => match admit(shared, route, kind, &head, sender).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(Box::pin(reconsider(shared, sender, error)).await),
+        },
         Err(refusal) => Err(Unadmitted::Standing(refusal)),
     };
     let mut response = match admitted {
@@ -168,6 +172,20 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     }
     note(shared, route, sent_id, status, elapsed, &mut response);
     (response, elapsed)
+}
+
+/// Decides how to refuse a request that `admit` has failed with `error`. If no leader could confirm the
+/// credentials of a gRPC call, then that call gets what every call gets that needs a leader. It has had no
+/// effect, so its client may repeat it on another member.
+async fn reconsider(shared: &Shared, sender: &Credentials, error: ApiError) -> Unadmitted {
+    let is_unconfirmed = matches!(&error, ApiError::Kv(error) if lacks_cluster(error));
+    if is_unconfirmed
+        && sender.way.is_grpc()
+        && let Err(refusal) = shared.pass(sender, Need::Leader).await
+    {
+        return Unadmitted::Standing(refusal);
+    }
+    Unadmitted::Sender(error)
 }
 
 /// Logs a response and counts it in the metrics. Also adds the request ID header if the client has sent an ID
@@ -300,9 +318,13 @@ async fn admit(
     let mut caller = shared.caller(credentials)?;
     if matches!(caller.who, Who::Nobody(_)) {
         caller = Box::pin(shared.confirm_rejection(caller)).await?;
-        // The routes that show the node's status must answer without a leader.
-        if route.is_some_and(is_of_applications) {
-            caller = Box::pin(shared.confirm_unknown_certificate(caller)).await?;
+        // On a node without users, etcd's watch waits until the node has caught up, and then identifies its
+        // sender again.
+        let will_wait = kind == Kind::Watches && matches!(caller.who, Who::Nobody(AuthError::NoUser));
+        // Other routes ask the leader only if their policy refuses the sender, because those that show the
+        // node's status must answer without a leader.
+        if route.is_some_and(is_of_applications) && !will_wait {
+            caller = Box::pin(shared.confirm_unknown_user(caller)).await?;
         }
     }
     caller.who.note_in(&credentials.trace);

@@ -2,7 +2,7 @@
 
 mod cancellation;
 pub mod clock_jumps;
-mod cut_off;
+pub(crate) mod cut_off;
 mod failover;
 pub mod lagging_member;
 mod mirror;

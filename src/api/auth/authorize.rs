@@ -52,12 +52,12 @@ impl Shared {
     /// Identifies the sender of a request, and refuses it unless the policy allows it. For a login, a user or
     /// a client, the current permissions are then fetched from the leader if `class` requires that, and the
     /// sender is checked again.
-    pub(crate) async fn authorize(
-        &self,
-        Policy(audience, class): Policy,
-        sender: &Credentials,
-    ) -> Result<Caller, ApiError> {
-        let caller = self.caller_among(audience, sender).await?;
+    pub(crate) async fn authorize(&self, policy: Policy, sender: &Credentials) -> Result<Caller, ApiError> {
+        let Policy(audience, class) = policy;
+        let caller = match self.caller_among(audience, sender).await {
+            Ok(caller) => caller,
+            Err(refusal) => self.confirm_refusal(policy, sender, refusal).boxed().await?,
+        };
         let is_revocable = audience == Audience::Login || caller.is_user_or_client();
         let Some(service) = self.api.service.as_ref().filter(|_| is_revocable) else { return Ok(caller) };
         refresh_permissions(service, class).boxed().await?;

@@ -3,15 +3,30 @@
 //! after an outage.
 
 use aspen_access::looks_like_client_token;
-use aspen_model::KvError;
+use aspen_model::{AuthError, KvError};
 use aspen_service::replica::standing::Standing;
 use tokio::time::Instant;
 
-use super::authenticate::{Caller, Who};
+use super::authenticate::{Caller, Credentials, Who};
+use super::policy::{Class, Policy};
 use super::user_token;
 use crate::error::ApiError;
 use crate::server::connection::Channel;
 use crate::{LOGINS_MAX_COUNT, Shared};
+
+impl Caller {
+    /// Whether this member has rejected the sender only because it lacks a user. Either the name in the
+    /// sender's certificate is no user here, or the sender has logged in and this member has no users at all.
+    /// A wiped member has none until it has caught up.
+    fn may_be_user(&self) -> bool {
+        let sender = self.credentials();
+        match (&self.who, sender.token()) {
+            (Who::Nobody(_), None) => matches!(sender.connection.channel, Channel::Tls(Some(_))),
+            (Who::Nobody(AuthError::NoUser), Some(token)) => user_token::has_format(token),
+            _ => false,
+        }
+    }
+}
 
 impl Shared {
     /// Brings this member's users and clients up to date. Fails at once if the member is cut off.
@@ -29,14 +44,15 @@ impl Shared {
     }
 
     /// If `caller` was rejected for a token that another member may accept, identifies it again with the
-    /// leader's users and clients. Fails if the token is a client's and no leader answers.
+    /// leader's users and clients. Fails if the token is a client's and no leader answers. A login on a
+    /// member without users is left to [`Self::confirm_unknown_user`].
     pub(crate) async fn confirm_rejection(&self, caller: Caller) -> Result<Caller, ApiError> {
         let (Who::Nobody(_), Some(token)) = (&caller.who, caller.credentials().token()) else {
             return Ok(caller);
         };
         if looks_like_client_token(token) {
             self.refresh_for_anyone().await?;
-        } else if user_token::has_format(token) {
+        } else if user_token::has_format(token) && !caller.may_be_user() {
             // Without a leader the rejection stands. It makes the user log in again, which even a member that
             // is cut off can serve.
             self.refresh_for_anyone().await.ok();
@@ -46,17 +62,36 @@ impl Shared {
         Ok(self.caller(caller.credentials())?)
     }
 
-    /// If `caller` has only a client certificate, whose name is no user here, identifies it again with the
-    /// leader's users. A wiped member knows no user until it has caught up. Fails if no leader answers.
-    pub(crate) async fn confirm_unknown_certificate(&self, caller: Caller) -> Result<Caller, ApiError> {
-        let sender = caller.credentials();
-        let has_only_certificate =
-            sender.token().is_none() && matches!(sender.connection.channel, Channel::Tls(Some(_)));
-        if !has_only_certificate {
+    /// If `caller` [may be a user](Caller::may_be_user), identifies it again with the leader's users. Fails
+    /// if no leader answers.
+    pub(crate) async fn confirm_unknown_user(&self, caller: Caller) -> Result<Caller, ApiError> {
+        if !caller.may_be_user() {
             return Ok(caller);
         }
-        self.refresh_unless_cut_off().await?;
-        Ok(self.caller(sender)?)
+        match caller.credentials().token() {
+            Some(_) => self.refresh_for_anyone().await?,
+            None => self.refresh_unless_cut_off().await?,
+        }
+        Ok(self.caller(caller.credentials())?)
+    }
+
+    /// Checks a policy again with the leader's users, if its `refusal` has hit a sender who may be a user.
+    pub(super) async fn confirm_refusal(
+        &self,
+        Policy(audience, class): Policy,
+        sender: &Credentials,
+        refusal: ApiError,
+    ) -> Result<Caller, ApiError> {
+        let caller = self.caller(sender)?;
+        if !caller.may_be_user() {
+            return Err(refusal);
+        }
+        match self.confirm_unknown_user(caller).await {
+            Ok(_) => self.caller_among(audience, sender).await,
+            // `aspen init` is such a change, so its sender must learn that only an operator may make it.
+            Err(ApiError::Kv(KvError::NotInitialized)) if class == Class::Change => Err(refusal),
+            Err(error) => Err(error),
+        }
     }
 
     /// Anyone can send a token, so these requests to the leader count against the limit on concurrent logins.

@@ -5,10 +5,11 @@
 //! 1. Before its credentials are checked, because a node that has not caught up may not know them.
 //! 2. Once its message has arrived, if the need depends on that. For example, a range may be serializable.
 //! 3. After an error which proves that it had no effect, because the standing may have changed meanwhile.
+//!    That includes credentials which no leader could confirm.
 
 use aspen_access::looks_like_client_token;
 use aspen_model::messages::etcdserverpb::{AuthenticateRequest, MemberListRequest};
-use aspen_model::{KvError, ROOT, RangeRequest, TxnRequest};
+use aspen_model::{ROOT, RangeRequest, TxnRequest};
 use aspen_service::replica::standing::Standing;
 use aspen_store::mvcc::tight::Tight;
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use super::method::{Handler, Method};
 use super::{Credentials, Node};
 use crate::admission::elements::IN_TASK_MAX_FIELDS;
 use crate::call_kind::Need;
-use crate::gate::Verdict;
+use crate::gate::{self, Verdict};
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
@@ -109,8 +110,7 @@ pub(super) fn reconsider(node: &Node, method: &Method, sender: &Credentials, ref
     }
 }
 
-/// Whether the error says that no leader has taken the request. If one may have, the error is another.
+/// Like [`gate::lacks_cluster`], for the refusal of a call.
 pub(super) fn lacks_cluster(refusal: &Refusal) -> bool {
-    use KvError::{MemberRefused, NoQuorum, NotInitialized, Removed};
-    matches!(refusal, Refusal::Kv(NoQuorum { .. } | NotInitialized | MemberRefused { .. } | Removed { .. }))
+    matches!(refusal, Refusal::Kv(error) if gate::lacks_cluster(error))
 }

@@ -9,6 +9,7 @@ mod like_etcd;
 mod on_the_node;
 mod remedies;
 mod unusable;
+mod without_users;
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -226,27 +227,6 @@ async fn a_client_needs_a_valid_certificate_whose_name_is_its_user() {
     let root = tokio::sync::Mutex::new(root);
     eventually("the connection ends", async || root.lock().await.post("auth/user/list", "").await.is_none())
         .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_the_clusters_users_is_unavailable_and_calls_no_certificate_wrong() {
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
-    let ca = Authority::new(dir, "ca");
-    ca.issue(dir, "server", VALID);
-    ca.issue(dir, "root", VALID);
-    write_secret(&dir.join("aspen.toml"), "auth_enabled = true\nusers.root = {}");
-    let paths =
-        [("tls-cert", "server"), ("tls-key", "server.key"), ("client-ca", "ca"), ("config", "aspen.toml")];
-    let flags = paths.map(|(flag, file)| format!("--{flag}={}", dir.join(file).display()));
-    // Like a wiped member, this node has its settings and no state.
-    let mut node = Node::new(1, dir, &["--bootstrap", "manual"]).with_flags(flags);
-    node.start();
-    let connector = Connector::new(&files(dir, "ca", Some("root")), &[]).unwrap();
-    eventually("the node listens", async || Kept::through(&connector, &node).await.is_ok()).await;
-
-    let mut root = Kept::through(&connector, &node).await.unwrap();
-    assert_eq!(root.post("maintenance/status", "").await, Some(503));
 }
 
 #[test]

@@ -29,10 +29,10 @@ use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually, let_pass, skipped, wait_until};
 
 pub(super) const OK: &str = "0 ";
-pub(super) const ELSEWHERE: &str = "14 there is no connection available";
-pub(super) const NO_LEADER: &str = "14 etcdserver: no leader";
+pub(crate) const ELSEWHERE: &str = "14 there is no connection available";
+pub(crate) const NO_LEADER: &str = "14 etcdserver: no leader";
 
-pub(super) const PUT: &str = "etcdserverpb.KV/Put";
+pub(crate) const PUT: &str = "etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "etcdserverpb.KV/Range";
 pub(super) const LOCK: &str = "v3lockpb.Lock/Lock";
 const LOGIN: &str = "etcdserverpb.Auth/Authenticate";
@@ -48,7 +48,7 @@ async fn begin(
 }
 
 /// Sends one message, with this metadata. A stream of renewals stays open after it.
-pub(super) async fn begin_with(
+pub(crate) async fn begin_with(
     addr: SocketAddr,
     method: &str,
     message: impl Message,
@@ -69,7 +69,7 @@ pub(super) async fn begin_with(
 }
 
 /// The code and the text with which a call ends.
-pub(super) async fn status(response: Response<Incoming>) -> String {
+pub(crate) async fn status(response: Response<Incoming>) -> String {
     let (head, mut body) = response.into_parts();
     let mut headers = head.headers;
     while !headers.contains_key("grpc-status") {

@@ -1,0 +1,100 @@
+//! What a certificate or a login gets from a node that has its settings and no state, as a wiped member has.
+
+use std::path::Path;
+
+use aspen_client::tls::Connector;
+use aspen_model::PutRequest;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use serde_json::{Value, json};
+
+use super::{Authority, Kept, VALID, files, write_secret};
+use crate::availability::cut_off::{ELSEWHERE, NO_LEADER, PUT, begin_with, status};
+use crate::support::node::Node;
+use crate::support::{PATIENCE, eventually, wait_until};
+
+/// A node whose settings turn authentication on.
+fn node_with_users(id: u64, dir: &Path, flags: &[&str]) -> Node {
+    write_secret(&dir.join("aspen.toml"), "auth_enabled = true\nusers.root = {}");
+    Node::new(id, dir, flags).with_flags([format!("--config={}/aspen.toml", dir.display())])
+}
+
+/// Starts a node without a cluster, and returns it with a connector that shows the certificate of `root`.
+async fn start_with_certificates(dir: &Path, flags: &[&str]) -> (Node, Connector) {
+    let ca = Authority::new(dir, "ca");
+    ca.issue(dir, "server", VALID);
+    ca.issue(dir, "root", VALID);
+    let paths = [("tls-cert", "server"), ("tls-key", "server.key"), ("client-ca", "ca")];
+    let tls_flags = paths.map(|(flag, file)| format!("--{flag}={}", dir.join(file).display()));
+    let mut node = node_with_users(2, dir, flags).with_flags(["--bootstrap", "manual"]).with_flags(tls_flags);
+    node.start();
+    let connector = Connector::new(&files(dir, "ca", Some("root")), &[]).unwrap();
+    eventually("the node listens", async || Kept::through(&connector, &node).await.is_ok()).await;
+    (node, connector)
+}
+
+async fn send(connector: &Connector, node: &Node, request: Request<Full<Bytes>>) -> Response<Incoming> {
+    let mut connection = Kept::through(connector, node).await.unwrap();
+    tokio::time::timeout(PATIENCE, connection.0.send_request(request)).await.expect("it answers").unwrap()
+}
+
+async fn first_json(response: &mut Response<Incoming>) -> Value {
+    let frame = tokio::time::timeout(PATIENCE, response.body_mut().frame()).await.expect("a message arrives");
+    serde_json::from_slice(&frame.unwrap().unwrap().into_data().unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_users_is_unavailable_and_calls_no_certificate_wrong() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, connector) = start_with_certificates(dir.path(), &[]).await;
+    let mut root = Kept::through(&connector, &node).await.unwrap();
+    assert_eq!(root.post("maintenance/status", "").await, Some(503));
+
+    // The header hides that the sender is the machine's operator, who needs no user for some routes.
+    let from_afar = async |method: &str, path: &str| {
+        let request = Request::builder().method(method).uri(path).header("x-forwarded-for", "192.0.2.1");
+        send(&connector, &node, request.body(Full::default()).unwrap()).await
+    };
+    for path in ["/backup", "/revision", "/top", "/readable-prefixes"] {
+        let answer = first_json(&mut from_afar("GET", path).await).await;
+        assert_eq!(answer["error"]["code"], "not_initialized", "{path}: {answer}");
+    }
+    assert_eq!(from_afar("GET", "/cluster").await.status(), 200);
+    assert_eq!(from_afar("POST", "/init").await.status(), 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_with_a_certificate_waits_until_the_node_has_its_clusters_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut leader = node_with_users(1, dir.path(), &[]);
+    leader.start();
+    wait_until("authentication is on", || {
+        leader.try_post("/v3/auth/status", &json!({})).is_ok_and(|answer| answer.json()["enabled"] == true)
+    });
+    let (node, connector) = start_with_certificates(dir.path(), &["--peer", &leader.endpoint()]).await;
+
+    let create = Request::post("/v3/watch").body(Full::from(r#"{"create_request": {"key": "a2V5"}}"#));
+    let mut watch = send(&connector, &node, create.unwrap()).await;
+    assert_eq!(watch.status(), 200);
+    leader.post("/add-learner", &json!({"ticket": node.endpoint()})).ok();
+    let created = first_json(&mut watch).await;
+    assert_eq!(created["result"]["created"], true, "{created}");
+    assert_eq!(created["result"]["canceled"], Value::Null, "{created}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_users_is_unavailable_and_calls_no_login_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = node_with_users(1, dir.path(), &["--bootstrap", "manual"]);
+    node.start();
+    let login = ("token", "00.00.00");
+    let put = begin_with(node.http(), PUT, PutRequest::new("key", "value"), &[login]).await;
+    assert_eq!(status(put).await, NO_LEADER);
+
+    // A status needs no leader, so this call fails only when the node cannot confirm its login.
+    let of_go_client = [login, ("client-api-version", "3.5")];
+    let call = begin_with(node.http(), "etcdserverpb.Maintenance/Status", (), &of_go_client).await;
+    assert_eq!(status(call).await, ELSEWHERE);
+}
