@@ -516,8 +516,8 @@ Examples:
 
 const RESTORE_HELP: &str = "\
 The file is verified before anything is sent. The cluster serves reads and writes during the upload, and then
-replaces its keys in one step. The revision jumps past any that this cluster or the backup's cluster can have
-reached. Reads and watches at an older revision fail as compacted. An etcd snapshot keeps its revisions if the
+replaces its keys in one step. The revision jumps about a billion past that of this cluster and that of the
+backup. Reads and watches at an older revision fail as compacted. An etcd snapshot keeps its revisions if the
 cluster is new. The cluster's own users, roles and clients always stay, and authentication is never disabled.
 
 With --prefix, --key or --match, only those keys are restored, by ordinary writes that watchers see. The history stays.
