@@ -42,7 +42,7 @@ pub enum RecoverError {
     Damaged(StorageFault),
     /// The node belongs to no cluster.
     #[error(
-        "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
+        "the node does not belong to a cluster, so there is nothing to recover. It may be new, or may have lost its data and not have caught up since. Recover another survivor, or else restore a backup into a new cluster"
     )]
     NoCluster,
     /// The node has a snapshot that is newer than its state. The next start would install that snapshot, and

@@ -118,7 +118,7 @@ pub(crate) enum LinkError {
 
 fn lost_directory_advice(node_id: &NodeId) -> String {
     format!(
-        "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`), move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "has lost its data directory. With a list or a valid ticket it joins again by itself, if the other voters are a majority; if they are not, see `aspen doctor`. Without a list or a ticket it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`), move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
 }
 
