@@ -124,6 +124,15 @@ impl Credentials {
     pub(crate) fn verdict(&self, standing: Standing, need: Need) -> Verdict {
         verdict(standing, self.way, need, self.needs_leader)
     }
+
+    /// Ends the connection if this refused call is a watch of the Go client. That client logs in before it
+    /// opens a stream. With two connections, which it uses in turn, it would log in on the other one and come
+    /// back here forever. A new connection changes its order.
+    fn end_connection_of_go_watch(&self) {
+        if self.way == Way::Go && self.needs[0] == Need::Watch {
+            self.connection.end_gracefully();
+        }
+    }
 }
 
 impl Shared {
@@ -143,15 +152,24 @@ impl Shared {
         if self.caller(sender).is_ok_and(|caller| self.ensure_admitted(&caller).is_ok()) {
             sender.connection.note_authenticated();
         }
-        // The Go client logs in before it opens a stream. With two connections, which it uses in turn, it
-        // would log in on the other one and come back here forever. A new connection changes its order.
         // A node that is about to serve keeps the connection, on which it may already run other calls.
         let is_lasting =
             matches!(self.api.standing(), Standing::Isolated | Standing::Excluded | Standing::Removed);
-        if is_lasting && sender.way == Way::Go && sender.needs[0] == Need::Watch {
-            sender.connection.end_gracefully();
+        if is_lasting {
+            sender.end_connection_of_go_watch();
         }
         Err(refusal)
+    }
+
+    /// Holds and then refuses a call of the Go client whose credentials no leader could confirm. It is
+    /// refused like a call that needs a leader. Its handler must not have begun.
+    pub(crate) async fn refuse_unconfirmed(&self, sender: &Credentials) -> Refusal {
+        // If a leader has returned meanwhile, the client only has to repeat its call.
+        let Err(refusal) = self.pass(sender, Need::Leader).await else {
+            return self.refusal(Reply::Elsewhere);
+        };
+        sender.end_connection_of_go_watch();
+        refusal
     }
 
     async fn hold(&self, sender: &Credentials, verdict: impl Fn(Standing) -> Verdict) -> Result<(), Refusal> {

@@ -30,7 +30,7 @@ use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::{Audience, MONITORING_PATHS, Policy};
 use crate::call_kind::{Need, Way};
-use crate::gate::lacks_cluster;
+use crate::gate::{Verdict, lacks_cluster};
 use crate::idling::may_idle;
 use crate::refusal::{self, Refusal};
 use crate::server::connection::Channel;
@@ -87,7 +87,7 @@ pub(crate) async fn layer(
 
 /// Why a request does not reach its handler.
 enum Unadmitted {
-    /// The node's standing refuses it for every sender.
+    /// The node's standing refuses it, or keeps the node from confirming its credentials.
     Standing(Refusal),
     /// Its sender may not access this node.
     Sender(ApiError),
@@ -119,7 +119,10 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let admitted = match passed {
         Ok(()) => match admit(shared, route, kind, &head, sender).await {
             Ok(()) => Ok(()),
-            Err(error) => Err(Box::pin(reconsider(shared, sender, error)).await),
+            Err(ApiError::Kv(error)) if sender.way == Way::Go && lacks_cluster(&error) => {
+                Err(Unadmitted::Standing(Box::pin(shared.refuse_unconfirmed(sender)).await))
+            }
+            Err(error) => Err(Unadmitted::Sender(error)),
         },
         Err(refusal) => Err(Unadmitted::Standing(refusal)),
     };
@@ -172,20 +175,6 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     }
     note(shared, route, sent_id, status, elapsed, &mut response);
     (response, elapsed)
-}
-
-/// Decides how to refuse a request that `admit` has failed with `error`. If no leader could confirm the
-/// credentials of a gRPC call, then that call gets what every call gets that needs a leader. It has had no
-/// effect, so its client may repeat it on another member.
-async fn reconsider(shared: &Shared, sender: &Credentials, error: ApiError) -> Unadmitted {
-    let is_unconfirmed = matches!(&error, ApiError::Kv(error) if lacks_cluster(error));
-    if is_unconfirmed
-        && sender.way.is_grpc()
-        && let Err(refusal) = shared.pass(sender, Need::Leader).await
-    {
-        return Unadmitted::Standing(refusal);
-    }
-    Unadmitted::Sender(error)
 }
 
 /// Logs a response and counts it in the metrics. Also adds the request ID header if the client has sent an ID
@@ -318,9 +307,10 @@ async fn admit(
     let mut caller = shared.caller(credentials)?;
     if matches!(caller.who, Who::Nobody(_)) {
         caller = Box::pin(shared.confirm_rejection(caller)).await?;
-        // On a node without users, etcd's watch waits until the node has caught up, and then identifies its
-        // sender again.
-        let will_wait = kind == Kind::Watches && matches!(caller.who, Who::Nobody(AuthError::NoUser));
+        // A watch that waits until the node has caught up identifies its sender again afterwards.
+        let will_wait = kind == Kind::Watches
+            && matches!(caller.who, Who::Nobody(AuthError::NoUser))
+            && credentials.verdict(shared.api.standing(), Need::Watch) == Verdict::Wait;
         // Other routes ask the leader only if their policy refuses the sender, because those that show the
         // node's status must answer without a leader.
         if route.is_some_and(is_of_applications) && !will_wait {

@@ -44,15 +44,14 @@ impl Shared {
     }
 
     /// If `caller` was rejected for a token that another member may accept, identifies it again with the
-    /// leader's users and clients. Fails if the token is a client's and no leader answers. A login on a
-    /// member without users is left to [`Self::confirm_unknown_user`].
+    /// leader's users and clients. Fails if the token is a client's and no leader answers.
     pub(crate) async fn confirm_rejection(&self, caller: Caller) -> Result<Caller, ApiError> {
         let (Who::Nobody(_), Some(token)) = (&caller.who, caller.credentials().token()) else {
             return Ok(caller);
         };
         if looks_like_client_token(token) {
             self.refresh_for_anyone().await?;
-        } else if user_token::has_format(token) && !caller.may_be_user() {
+        } else if user_token::has_format(token) {
             // Without a leader the rejection stands. It makes the user log in again, which even a member that
             // is cut off can serve.
             self.refresh_for_anyone().await.ok();
@@ -83,7 +82,8 @@ impl Shared {
         refusal: ApiError,
     ) -> Result<Caller, ApiError> {
         let caller = self.caller(sender)?;
-        if !caller.may_be_user() {
+        // The sender's user may have arrived since the policy was checked.
+        if !caller.may_be_user() && caller.user().is_none() {
             return Err(refusal);
         }
         match self.confirm_unknown_user(caller).await {

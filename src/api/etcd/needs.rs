@@ -5,7 +5,7 @@
 //! 1. Before its credentials are checked, because a node that has not caught up may not know them.
 //! 2. Once its message has arrived, if the need depends on that. For example, a range may be serializable.
 //! 3. After an error which proves that it had no effect, because the standing may have changed meanwhile.
-//!    That includes credentials which no leader could confirm.
+//!    That includes credentials of the Go client which no leader could confirm.
 
 use aspen_access::looks_like_client_token;
 use aspen_model::messages::etcdserverpb::{AuthenticateRequest, MemberListRequest};

@@ -33,7 +33,7 @@ pub(crate) const ELSEWHERE: &str = "14 there is no connection available";
 pub(crate) const NO_LEADER: &str = "14 etcdserver: no leader";
 
 pub(crate) const PUT: &str = "etcdserverpb.KV/Put";
-pub(super) const RANGE: &str = "etcdserverpb.KV/Range";
+pub(crate) const RANGE: &str = "etcdserverpb.KV/Range";
 pub(super) const LOCK: &str = "v3lockpb.Lock/Lock";
 const LOGIN: &str = "etcdserverpb.Auth/Authenticate";
 pub(super) const RENEW: &str = "etcdserverpb.Lease/LeaseKeepAlive";
@@ -80,11 +80,11 @@ pub(crate) async fn status(response: Response<Incoming>) -> String {
     format!("{} {}", text("grpc-status"), text("grpc-message"))
 }
 
-pub(super) async fn call(addr: SocketAddr, method: &'static str, message: impl Message) -> String {
+pub(crate) async fn call(addr: SocketAddr, method: &'static str, message: impl Message) -> String {
     status(begin(addr, method, message, "false").await).await
 }
 
-pub(super) fn kill_peers(cluster: &mut Cluster, member: usize) {
+pub(crate) fn kill_peers(cluster: &mut Cluster, member: usize) {
     for distance in [1, 2] {
         cluster.nodes[(member + distance) % 3].kill();
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use aspen_client::tls::Connector;
-use aspen_model::PutRequest;
+use aspen_model::{PutRequest, RangeRequest};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -11,13 +11,20 @@ use hyper::{Request, Response};
 use serde_json::{Value, json};
 
 use super::{Authority, Kept, VALID, files, write_secret};
-use crate::availability::cut_off::{ELSEWHERE, NO_LEADER, PUT, begin_with, status};
+use crate::availability::cut_off::{ELSEWHERE, NO_LEADER, PUT, RANGE, begin_with, call, kill_peers, status};
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually, wait_until};
 
+const SETTINGS: &str = "auth_enabled = true\nusers.root = {}";
+
+/// A token in the format of a user's login.
+const LOGIN: (&str, &str) = ("token", "00.00.00");
+const GO_CLIENT: (&str, &str) = ("client-api-version", "3.5");
+
 /// A node whose settings turn authentication on.
 fn node_with_users(id: u64, dir: &Path, flags: &[&str]) -> Node {
-    write_secret(&dir.join("aspen.toml"), "auth_enabled = true\nusers.root = {}");
+    write_secret(&dir.join("aspen.toml"), SETTINGS);
     Node::new(id, dir, flags).with_flags([format!("--config={}/aspen.toml", dir.display())])
 }
 
@@ -89,12 +96,33 @@ async fn a_node_without_users_is_unavailable_and_calls_no_login_missing() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = node_with_users(1, dir.path(), &["--bootstrap", "manual"]);
     node.start();
-    let login = ("token", "00.00.00");
-    let put = begin_with(node.http(), PUT, PutRequest::new("key", "value"), &[login]).await;
+    let put = begin_with(node.http(), PUT, PutRequest::new("key", "value"), &[LOGIN]).await;
     assert_eq!(status(put).await, NO_LEADER);
 
     // A status needs no leader, so this call fails only when the node cannot confirm its login.
-    let of_go_client = [login, ("client-api-version", "3.5")];
-    let call = begin_with(node.http(), "etcdserverpb.Maintenance/Status", (), &of_go_client).await;
-    assert_eq!(status(call).await, ELSEWHERE);
+    let of_go_client =
+        begin_with(node.http(), "etcdserverpb.Maintenance/Status", (), &[LOGIN, GO_CLIENT]).await;
+    assert_eq!(status(of_go_client).await, ELSEWHERE);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_cut_off_before_it_has_users_begins_no_watch_of_a_login() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = dir.path().join("aspen.toml");
+    write_secret(&settings, "");
+    let mut cluster = Cluster::start(3, &["--config", settings.to_str().unwrap()]).await;
+    let member = cluster.leader().await;
+    cluster.nodes[member].put("key", "value");
+    kill_peers(&mut cluster, member);
+    let addr = cluster.nodes[member].http();
+    let read = |serializable| call(addr, RANGE, RangeRequest { serializable, ..RangeRequest::get("key") });
+    eventually("it is cut off", async || read(false).await == ELSEWHERE).await;
+    write_secret(&settings, SETTINGS);
+    cluster.nodes[member].signal("HUP");
+    eventually("it demands a user", async || read(true).await.ends_with("user name is empty")).await;
+
+    let watch =
+        async |metadata| status(begin_with(addr, "etcdserverpb.Watch/Watch", (), metadata).await).await;
+    assert_eq!(watch(&[LOGIN][..]).await, NO_LEADER);
+    assert_eq!(watch(&[LOGIN, GO_CLIENT][..]).await, ELSEWHERE);
 }
