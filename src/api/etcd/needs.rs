@@ -1,4 +1,4 @@
-//! Says what each of etcd's calls needs, and takes it through the [gate](crate::gate).
+//! Says what each of etcd's calls needs, and takes it through the [gate].
 //!
 //! A call meets the gate up to three times:
 //!
