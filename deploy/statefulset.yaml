@@ -77,7 +77,7 @@ spec:
                     app.kubernetes.io/name: aspen
       containers:
         - name: aspen
-          image: localhost/aspen:0.1.9
+          image: localhost/aspen:0.2.0
           args:
             - --initial-cluster=aspen-0.aspen-peers,aspen-1.aspen-peers,aspen-2.aspen-peers
             - --http-addr=[::]:4600
