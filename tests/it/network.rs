@@ -2,4 +2,5 @@
 
 mod hosts;
 mod message_counts;
+mod refused_batches;
 mod relay;
