@@ -63,7 +63,7 @@ impl KvClient {
     /// See [`ClientError`].
     #[doc(hidden)]
     pub async fn caller(&self) -> Result<Caller, ClientError> {
-        self.get_json("/whoami").await
+        self.fetch("/whoami").await
     }
 
     /// Lists the clients that are registered with the cluster.
@@ -72,7 +72,7 @@ impl KvClient {
     ///
     /// See [`ClientError`].
     pub async fn clients(&self) -> Result<ClientsForm, ClientError> {
-        self.get_json("/clients").await
+        self.fetch("/clients").await
     }
 
     /// Revokes the credential of the registered client `name`: its public key, token or ticket.

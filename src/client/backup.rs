@@ -127,7 +127,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn backup_catalog(&self, known: Option<u32>) -> Result<CatalogForm, ClientError> {
         let query = known.map(|known| format!("?known={known}")).unwrap_or_default();
-        self.get_json(format!("/backup/catalog{query}")).await
+        self.fetch(format!("/backup/catalog{query}")).await
     }
 
     /// Reports to the cluster how far a backup chain lags behind it. `behind` is the age of the newest state

@@ -124,7 +124,7 @@ impl KvClient {
     ///
     /// See [`ClientError`].
     pub async fn peers(&self) -> Result<PeersForm, ClientError> {
-        self.get_json("/peers").await
+        self.fetch("/peers").await
     }
 
     /// Adds nodes to the answering node's list of peers. Each of `tickets` holds one node's public key and
@@ -184,7 +184,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClientError> {
-        let TicketsForm { tickets } = self.get_json("/tickets").await?;
+        let TicketsForm { tickets } = self.fetch("/tickets").await?;
         Ok(tickets)
     }
 
@@ -272,7 +272,7 @@ impl KvClient {
         self.inner.http.call(&call).await
     }
 
-    pub(super) async fn get_json<R: Decodable>(&self, path: impl Into<Path>) -> Result<R, ClientError> {
+    pub(super) async fn fetch<R: Decodable>(&self, path: impl Into<Path>) -> Result<R, ClientError> {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 

@@ -20,7 +20,7 @@ impl KvClient {
     /// See [`ClientError`]. The call needs cluster version 4, and fails if the cluster's history does not
     /// reach back to `time_ms`.
     pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtForm, ClientError> {
-        self.get_json(format!("/revision?at_ms={time_ms}")).await
+        self.fetch(format!("/revision?at_ms={time_ms}")).await
     }
 
     /// Like [`Self::revision_at`], for the time `ago` before the present on the cluster's clock.
@@ -46,7 +46,7 @@ impl KvClient {
         from: Revision,
         to: Revision,
     ) -> Result<RevisionTimesForm, ClientError> {
-        self.get_json(format!("/revision-times?from={from}&to={to}")).await
+        self.fetch(format!("/revision-times?from={from}&to={to}")).await
     }
 
     /// Reads one page of the authors of the revisions `from` to `to`, both included.
@@ -59,7 +59,7 @@ impl KvClient {
         from: Revision,
         to: Revision,
     ) -> Result<RevisionAuthorsForm, ClientError> {
-        self.get_json(format!("/revision-authors?from={from}&to={to}")).await
+        self.fetch(format!("/revision-authors?from={from}&to={to}")).await
     }
 
     /// Like [`Self::history`], with the author of each change.

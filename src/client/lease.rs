@@ -68,7 +68,7 @@ impl KvClient {
     ///
     /// See [`ClientError`].
     pub async fn lease(&self, lease: u64) -> Result<LeaseLeftForm, ClientError> {
-        self.get_json(format!("/leases/{lease}?encoding=base64")).await
+        self.fetch(format!("/leases/{lease}?encoding=base64")).await
     }
 
     /// The ids of all leases.
@@ -76,7 +76,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leases(&self) -> Result<Vec<u64>, ClientError> {
-        let LeasesForm { leases } = self.get_json("/leases").await?;
+        let LeasesForm { leases } = self.fetch("/leases").await?;
         Ok(leases)
     }
 

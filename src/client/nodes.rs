@@ -18,7 +18,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn node_report(&self, node_id: NodeId) -> Result<NodeReport, ClientError> {
-        self.get_json(format!("/nodes/{node_id}")).await
+        self.fetch(format!("/nodes/{node_id}")).await
     }
 
     /// Returns all that `aspen node show` shows: [`Self::node_report`] with the fields of later releases.
@@ -26,7 +26,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn inspect_node(&self, node_id: NodeId) -> Result<MemberReport, ClientError> {
-        self.get_json(format!("/nodes/{node_id}")).await
+        self.fetch(format!("/nodes/{node_id}")).await
     }
 
     /// Makes a node take a snapshot of its state, and waits until it is done.
@@ -83,7 +83,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn support_bundle_of(&self, node_id: NodeId) -> Result<serde_json::Value, ClientError> {
-        self.get_json(format!("/nodes/{node_id}/support-bundle")).await
+        self.fetch(format!("/nodes/{node_id}/support-bundle")).await
     }
 
     async fn operate<R: Decodable>(
