@@ -1,6 +1,7 @@
 //! What an operator types at one node, and what is answered: in words, and in JSON for programs.
 
 mod arguments;
+mod bench;
 mod contexts;
 mod etcd_habits;
 mod everyday;

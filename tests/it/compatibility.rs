@@ -3,7 +3,6 @@
 mod behaviour;
 mod examples;
 mod interface;
-mod legacy_library;
 mod legacy_protocols;
 mod releases;
 

@@ -3,7 +3,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use aspen::transport::client::{ClientEndpoint, ConnectError};
 use aspen_model::{ClusterId, NodeId, NodeInfo, Peer};
 use aspen_node::config::secret_file;
 use aspen_transport::ticket::join::{JoinSecret, JoinTicket};
@@ -160,7 +159,7 @@ async fn a_node_of_0_1_0_gets_no_hello_and_later_ones_get_it_under_their_number(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_and_a_client_report_a_cluster_of_0_1_0() {
+async fn a_new_node_reports_a_cluster_of_0_1_0() {
     let (dir, old) = (tempfile::tempdir().unwrap(), Callee::start(ALPNS_OF_0_1_0).await);
     let (cluster_id, members) = (ClusterId(uuid::Uuid::new_v4()), vec![old.ticket.0.clone()]);
     let ticket = JoinTicket { cluster_id, members, secret: JoinSecret::random() }.to_string();
@@ -168,10 +167,4 @@ async fn a_new_node_and_a_client_report_a_cluster_of_0_1_0() {
     node.spawn();
     assert!(!node.wait_for_end().success());
     assert_says(&node.log(), &["node 2 runs Aspen", OLD, NEW, UPGRADE]);
-
-    let endpoint = ClientEndpoint::open(SecretKey::generate(), [&old.ticket]).await.unwrap();
-    let refused = endpoint.connect(&old.ticket, None).await.unwrap_err();
-    assert!(matches!(refused, ConnectError::Refused { .. }), "{refused}");
-    assert_says(&refused.to_string(), &[OLD, NEW, UPGRADE]);
-    endpoint.close().await;
 }

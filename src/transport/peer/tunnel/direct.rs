@@ -1,5 +1,5 @@
-//! A tunnel through which a program sends HTTP requests to a node from within its own process. Unlike
-//! `aspen connect`, it opens no local port, so other users of the machine cannot use it.
+//! The tunnel through which `aspen bench --iroh` sends HTTP requests to a node. Unlike `aspen connect`, it
+//! opens no local port, so other users of the machine cannot use it.
 //!
 //! # Invariants
 //!
@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use aspen_model::{ClusterId, NodeId, Peer, PublicKey, limits};
+use aspen_model::{Peer, PublicKey, limits};
 use aspen_store::mutex::lock;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -50,7 +50,7 @@ pub struct DirectEndpoint {
 
 /// A connection to the client port of one node. Clones share it, and it closes with the last one.
 #[derive(Clone, derive_more::Debug)]
-#[debug("DirectConnection({:?})", self.node_id())]
+#[debug("DirectConnection({:?})", self.member.node_id)]
 pub struct DirectConnection {
     member: Arc<Member>,
     /// Keeps the endpoint alive, because dropping it would end the connection.
@@ -126,16 +126,6 @@ impl DirectEndpoint {
 }
 
 impl DirectConnection {
-    /// Returns the ID of the connected node.
-    pub fn node_id(&self) -> NodeId {
-        self.member.node_id
-    }
-
-    /// The node's cluster, if it has one.
-    pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.member.cluster().map(|(cluster_id, _)| cluster_id)
-    }
-
     /// Whether requests can still be sent.
     pub fn is_open(&self) -> bool {
         self.member.connection.close_reason().is_none()
