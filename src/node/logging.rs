@@ -6,7 +6,6 @@
 mod escaped;
 mod journal;
 pub mod recent;
-mod renamed;
 mod writer;
 
 use std::fs::File;
@@ -160,14 +159,12 @@ impl LogControl {
     }
 }
 
-/// Parses a filter, such as `info,aspen_transport=debug`. The filter may name modules by the paths that they
-/// had in earlier releases.
+/// Parses a filter, such as `info,aspen_transport=debug`.
 ///
 /// # Errors
 /// [`ParseError`], which names the invalid part.
 pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
-    let translated = renamed::translate(filter);
-    let directives: Vec<&str> = [&*translated].into_iter().chain(library_defaults(filter)).collect();
+    let directives: Vec<&str> = [filter].into_iter().chain(library_defaults(filter)).collect();
     EnvFilter::builder().parse(directives.join(","))
 }
 

@@ -10,9 +10,6 @@ use super::handle::BootstrapHandle;
 use super::life::Life;
 use super::private_dir::PrivateDir;
 
-/// The target of this module's log messages. It must stay stable, because programs' log filters name it.
-const LOG_TARGET: &str = "aspen::bootstrap::builder";
-
 /// The settings of a node that is about to start.
 ///
 /// They are the settings of `aspen-node`, which `docs/reference/configuration.md` lists. The node reads no
@@ -113,7 +110,7 @@ impl Builder {
             own_dir = Some(dir.remove_on_drop());
         }
         for warning in settings.config.warnings() {
-            tracing::warn!(target: LOG_TARGET, "{warning}");
+            tracing::warn!("{warning}");
         }
         let handle = BootstrapHandle::new(Life::begin(settings, self.within).await?, own_dir);
         handle.life.started().await?;

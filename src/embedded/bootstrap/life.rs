@@ -25,9 +25,6 @@ use tokio::sync::{SetOnce, oneshot, watch};
 use super::error::{Error, ErrorKind};
 use super::private_dir::PrivateDir;
 
-/// The target of this module's log messages. It must stay stable, because programs' log filters name it.
-const LOG_TARGET: &str = "aspen::bootstrap::life";
-
 /// The time for a node's threads to end, once it has handed over its leadership. It covers the timeouts of
 /// the other steps of a stop, and the last checkpoint on a slow disk. After that, the node counts as stuck.
 const END_TIMEOUT_MS: u64 = 30_000;
@@ -89,7 +86,7 @@ impl Life {
             let end = timers.map_err(cannot_start).and_then(|timers| timers.block_on(shared.live()));
             drop(within);
             if let Err(error) = &end {
-                tracing::error!(target: LOG_TARGET, "the node has ended: {error}");
+                tracing::error!("the node has ended: {error}");
             }
             shared.end.set(end).ok();
         };

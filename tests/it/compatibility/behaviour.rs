@@ -1,4 +1,4 @@
-//! Behaviour that programs of 0.1.0 rely on, and that neither its examples nor its interface list show.
+//! Behaviour that programs rely on, and that the examples of the baseline do not show.
 
 use serde_json::{Value, json};
 
@@ -58,9 +58,9 @@ fn a_transaction_of_the_command_line_says_that_a_delete_is_complete() {
 }
 
 #[test]
-fn log_filters_of_both_releases_select_the_lines_of_a_running_node() {
+fn log_filters_select_the_lines_of_a_running_node() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &["--log-filter", "warn,aspen::api=debug"]);
+    let mut node = Node::new(1, dir.path(), &["--log-filter", "warn,aspen=debug"]);
     node.start_serving();
     let request = |id: &str| {
         crate::support::http::request(node.http(), "GET", "/livez", &format!("x-request-id: {id}\r\n"), b"")
@@ -70,9 +70,9 @@ fn log_filters_of_both_releases_select_the_lines_of_a_running_node() {
         assert_eq!(node.post("/nodes/1/log-filter", &json!({"filter": filter})).ok()["filter"], filter);
     };
     request("as-configured");
-    set_filter("aspen::api::guard=off,aspen::api=debug");
+    set_filter("aspen_api::middleware=off,aspen=debug");
     request("hidden");
-    set_filter("warn,aspen_node::api::guard=debug");
+    set_filter("warn,aspen_api::middleware=debug");
     request("as-changed");
     wait_until("the last request is logged", || node.log().contains("as-changed"));
     assert!(node.log().contains("as-configured") && !node.log().contains("hidden"));

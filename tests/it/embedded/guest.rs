@@ -174,7 +174,7 @@ async fn the_host_gets_the_log_lines_of_its_node_and_none_of_its_metrics() {
 }
 
 #[tokio::test]
-async fn the_host_gets_log_lines_under_the_targets_of_release_0_1_8() {
+async fn the_host_gets_the_warnings_of_the_settings_and_the_error_that_ends_its_node() {
     static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let Some(dir) = own_process(|_, _| {}) else { return };
     tracing::subscriber::set_global_default(Seen(&LINES)).unwrap();
@@ -188,8 +188,8 @@ async fn the_host_gets_log_lines_under_the_targets_of_release_0_1_8() {
     builder.start().await.unwrap_err();
 
     let lines = LINES.lock().unwrap().join("\n");
-    assert!(lines.contains("aspen::bootstrap::builder: kv.history_min_age_s has no effect"), "{lines}");
-    assert!(lines.contains("aspen::bootstrap::life: the node has ended"), "{lines}");
+    assert!(lines.contains("bootstrap::builder: kv.history_min_age_s has no effect"), "{lines}");
+    assert!(lines.contains("bootstrap::life: the node has ended"), "{lines}");
 }
 
 #[tokio::test]
