@@ -50,7 +50,7 @@
             # The module system takes modules with the same key once, however often they are imported.
             key = "${toString ./flake.nix}#nixosModules.aspen";
             _file = ./flake.nix;
-            imports = [ ./nixos/module.nix ];
+            imports = [ ./nixos/module ];
             # The overlay's package is built with the machine's nixpkgs, which may cross-compile.
             services.aspen.package = lib.mkDefault (
               pkgs.aspen-node or (import ./nixos/module/fallback-package.nix {

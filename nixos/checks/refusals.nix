@@ -171,15 +171,6 @@ let
         services.aspen.users.root, which may be empty.
       '';
     };
-    "readiness with an older package" = {
-      given = olderPackage // {
-        ready.enable = true;
-      };
-      says = ''
-        services.aspen.ready.enable is set, and services.aspen.package has no aspen-ready.service. Disable it, or use
-        Aspen 0.1.3 or later.
-      '';
-    };
     "names without a secret" = {
       given = removeAttrs byName [ "clusterSecretFile" ];
       says = ''
@@ -522,9 +513,6 @@ let
   unlisted = good // {
     peers = { inherit (peers) paris; };
   };
-  olderPackage.package = withoutHiqlite // {
-    version = "0.1.0";
-  };
   warnings = aspen: lib.length (own "warnings" aspen);
   warningsOf = initialCluster: warnings (byName // { inherit initialCluster; });
   peerNames = aspen: lib.catAttrs "name" (evaluate aspen).services.aspen.settings.peers;
@@ -546,7 +534,6 @@ let
         expect
         good
         hiqlite
-        olderPackage
         unlisted
         withClient
         withS3
@@ -597,7 +584,6 @@ let
             "https://relay"
           ];
       "test: peers have their names" = expect (peerNames good) (lib.attrNames peers);
-      "test: an older package gets no names" = expect (peerNames (good // olderPackage)) [ ];
       "test: invalid names are left out" = expect (peerNames {
         peers."1" = peers.berlin;
         peers."my laptop" = peers.paris;

@@ -6,7 +6,6 @@
   expect,
   good,
   hiqlite,
-  olderPackage,
   unlisted,
   withClient,
   withS3,
@@ -48,9 +47,6 @@ in
     log_filter = "debug";
   })) "reload";
   "test: a new user" = expect (switch withUser) "reload";
-  "test: a new list with an earlier package" = expect (switchWith {
-    services.aspen = olderPackage;
-  } unlisted) "restart";
   "test: another token file" = expect (switch (good // { httpTokenFile = "/etc/token"; })) "nothing";
   "test: a removed token" = expect (switch (good // { httpTokenFile = null; })) "restart";
   "test: other settings" = expect (switch (withTls { })) "restart";

@@ -91,7 +91,6 @@ in
     ./backup.nix
     ./clients.nix
     ./connect.nix
-    ./earlier-packages.nix
     ./manual.nix
     ./monitoring.nix
     ./ready.nix
@@ -474,7 +473,7 @@ in
           public_key = peer.publicKey;
           inherit (peer) addresses;
         }
-        // lib.optionalAttrs (cfg.namesPeers && isMemberName name) { inherit name; }
+        // lib.optionalAttrs (isMemberName name) { inherit name; }
         // lib.optionalAttrs (peer.relayUrl != null) { relay_url = peer.relayUrl; }
       ) cfg.peers;
     };

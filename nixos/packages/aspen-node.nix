@@ -76,7 +76,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
     tests = import ../tests {
       inherit lib testers;
       module = {
-        imports = [ ../module.nix ];
+        imports = [ ../module ];
         services.aspen.package = lib.mkDefault finalAttrs.finalPackage;
       };
     };

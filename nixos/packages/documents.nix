@@ -7,7 +7,7 @@
   writeText,
 }:
 let
-  evaluated = nixos ../module.nix;
+  evaluated = nixos ../module;
   options = lib.filter (option: option.visible && !option.internal) (
     lib.optionAttrSetToDocList evaluated.options.services.aspen
   );

@@ -28,7 +28,7 @@ CODE_SPAN = re.compile(r"`[^`\n]*`")
 # What precedes the target of an inline link or image, of a link definition, and of an HTML tag.
 LINK = re.compile(r"""(?:\]\(|^\[[^]^]+\]: +|<(?:a|img)\b[^>]*\b(?:href|src)=")([^\s)"]+)""", re.MULTILINE)
 URL = re.compile(r"[a-z]+:")
-HEADING = re.compile(r'^#+ (.*)|^<a id="(.*)"></a>', re.MULTILINE)
+HEADING = re.compile(r"^#+ (.*)", re.MULTILINE)
 CITATION = re.compile(r"\bdocs/[\w/.-]+\.md(?:#[\w-]+)?")
 # The head of a Rust module reaches no user, and may cite the documents of a library.
 MODULE_COMMENT = re.compile(r"^//!.*", re.MULTILINE)
@@ -39,7 +39,7 @@ def prose(page: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    titles = (heading or explicit for heading, explicit in HEADING.findall(prose(page)))
+    titles = HEADING.findall(prose(page))
     return {re.sub(r"[^\w -]", "", title.strip().lower()).replace(" ", "-") for title in titles}
 
 

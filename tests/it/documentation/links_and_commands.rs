@@ -85,7 +85,7 @@ fn links(prose: &str) -> Vec<(&str, Option<&str>)> {
         .collect()
 }
 
-/// The anchors of a document: those of its headings, and those that keep links to a renamed heading working.
+/// The anchors of a document's headings.
 fn anchors(text: &str) -> Vec<String> {
     let prose = prose(text);
     let headings =
@@ -95,8 +95,7 @@ fn anchors(text: &str) -> Vec<String> {
         let kept = kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
         kept.map(|c| if c == ' ' { '-' } else { c }).collect()
     };
-    let explicit = prose.lines().filter_map(|line| line.strip_prefix("<a id=\"")?.strip_suffix("\"></a>"));
-    headings.chain(explicit).map(anchor).collect()
+    headings.map(anchor).collect()
 }
 
 #[test]
@@ -148,7 +147,6 @@ fn names_links_and_headings_are_found_and_code_is_passed_over() {
     assert_eq!(named_files(&prose), ["src/a.rs", "x.sh"]);
     assert_eq!(links(&prose), [("b.md", Some("one-two")), ("", Some("c"))]);
     assert_eq!(anchors(text), ["one-two"]);
-    assert_eq!(anchors("<a id=\"old-name\"></a>\n\n## New\n"), ["new", "old-name"]);
 }
 
 /// The commands of Aspen's own programs that a document shows, in prose and in blocks, as words.

@@ -1,1 +1,0 @@
-units/aspen-backup.sh

@@ -1,4 +1,0 @@
-# The module's released path.
-{
-  imports = [ ./module ];
-}

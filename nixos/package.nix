@@ -1,2 +1,0 @@
-# The package's released path.
-import ./packages/aspen-node.nix

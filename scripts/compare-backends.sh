@@ -1,1 +1,0 @@
-bench/compare-backends.sh
