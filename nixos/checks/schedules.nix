@@ -1,4 +1,4 @@
-# The check of services.aspen.backup.schedule takes what the releases took, and refuses other words.
+# The check of services.aspen.backup.schedule takes calendar events, and refuses other words.
 {
   lib,
   callPackage,

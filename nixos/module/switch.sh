@@ -50,11 +50,6 @@ if_reload_has_secrets() { ! reload_has_secrets || "$@"; }
 
 # Does what ExecReload= does in the package's unit. The signal comes first, so that the node itself reports a refusal.
 reload() {
-  if [[ ! -e $RESULT ]]; then
-    # Releases before 0.1.4 write no result.
-    kill -HUP "$MAINPID" && if_reload_has_secrets check
-    return
-  fi
   : >"$RESULT" && kill -HUP "$MAINPID" || return
   for _ in {1..600}; do
     if [[ -s $RESULT ]]; then break; fi

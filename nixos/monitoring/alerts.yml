@@ -251,7 +251,7 @@ groups:
 
   - name: aspen-access
     rules:
-      # The warning time is later for short-lived certificates. Nodes up to 0.1.6 do not report it.
+      # The warning time is later for short-lived certificates.
       - alert: AspenCertificateExpiresSoon
         expr: >-
           aspen_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400 >= 86400
