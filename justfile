@@ -65,10 +65,6 @@ power-cuts *CUTS:
 coverage:
     @scripts/check/coverage.sh
 
-# Compare the Rust API with that of each release, or of one.
-api *RELEASE:
-    @scripts/check/api.sh "$@"
-
 # Rewrite the reference and the snapshot of messages, as a new setting requires.
 generate: reference messages
 
@@ -92,9 +88,9 @@ hiqlite-cluster *ARGS:
 release *ARGS:
     @scripts/release.sh "$@"
 
-# Record a release's interface for the compatibility tests.
-freeze-interface *ARGS:
-    @scripts/freeze-interface.py "$@"
+# Make a release's interface the baseline of the compatibility tests.
+freeze-interface CHECKOUT:
+    @scripts/check/interface.py --freeze "$1"
 
 # Runs the script whose path is PREFIX, NAME and SUFFIX, or lists the names.
 [no-exit-message]

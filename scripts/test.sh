@@ -42,7 +42,7 @@ GROUPS_OF_ALL=(lints short random processes suites hiqlite systems simulation st
 ALL_GROUPS=("${GROUPS_OF_ALL[@]}" long-suites)
 # Each name is a function `step_NAME` of scripts/lib/test-steps.sh, or a suite of tests/e2e.
 declare -A STEPS_OF=(
-  [lints]='format comments lint-scripts imports messages manual runner suites-are-run shared-build build clippy'
+  [lints]='format comments lint-scripts imports messages manual interface runner suites-are-run shared-build build clippy'
   [short]='nextest build short-tests'
   [random]='random-tests fuzz-corpus'
   [processes]='next-version without-hiqlite long-tests'
@@ -51,7 +51,7 @@ declare -A STEPS_OF=(
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [systems]='other-systems plain-unix-build plain-unix'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
-  [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api package'
+  [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy package'
   # These run one at a time, because most of them build or measure.
   [long-suites]='kubeadm kubernetes-moving kubernetes-quorum kubernetes-undo release-build upgrade migration import sizes
     fleet healing kubernetes-at-size across-sites arm newest-http packages'

@@ -50,8 +50,6 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
-          # The check of the Rust API takes the releases from the history.
-          fetch-depth: 0
       - uses: ./.github/actions/setup
       # The scripts install nextest, cargo-deny, Kubernetes, docker-compose and SeaweedFS with it.
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0

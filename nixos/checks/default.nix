@@ -141,8 +141,8 @@ let
       withoutHiqlite = own.aspen-node.override { features = [ ]; };
     };
 
-    # Options and values of the releases.
-    releases = pkgs.callPackage ./releases.nix { inherit module; };
+    # The values that the options take.
+    values = pkgs.callPackage ./values.nix { inherit module; };
 
     fallback = pkgs.callPackage ./fallback.nix {
       module = self.nixosModules.aspen;

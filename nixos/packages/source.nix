@@ -38,8 +38,8 @@ let
       (unions unitTests)
       (difference ../../tests ../../tests/e2e)
       # The code of the tests includes these.
+      ../../CHANGELOG.md
       ../../docs/http-api.md
-      ../../docs/reference/errors.md
       ../../docs/reference/http-admin.md
       ../module/reloadable.json
       ../units/aspen.service

@@ -180,21 +180,9 @@ document() {
     ".#packages.x86_64-linux.aspen-documents.files.\"$1\"" | diff --unified "$2" -
 }
 
-# The options of each release, by the evaluated module.
-released_options() {
-  nix --extra-experimental-features 'nix-command flakes' eval --raw .#checks.x86_64-linux.releases.name
-}
-# The same without nixpkgs: each is in the generated manual, and a module declares its last name.
-released_options_in_source() {
-  local option code=0
-  while read -r option; do
-    if ! sed 's/\\//g' docs/nixos-options.md | grep -xF "## $option" >/dev/null ||
-      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/module/*.nix; then
-      echo "$option is gone"
-      code=1
-    fi
-  done < <(sed -n 's/^nixos-option //p' tests/fixtures/release-*/interface.txt | sort -u)
-  return "$code"
+# The values that the options take, by the evaluated module.
+option_values() {
+  nix --extra-experimental-features 'nix-command flakes' eval --raw .#checks.x86_64-linux.values.name
 }
 
 if find_program nix-instantiate nix-bin; then
@@ -239,9 +227,8 @@ check "reloads and switches work on systemd 260" switch_steps 260
 if can_evaluate; then
   check "docs/nixos-options.md is current" document nixos-options.md docs/nixos-options.md
   check "tests/fixtures/nixos-settings.toml is current" document nixos-settings.toml tests/fixtures/nixos-settings.toml
-  check "the module has the options of each release" released_options
+  check "the options take their values" option_values
 else
-  check "the module's source has the options of each release" released_options_in_source
   echo "note  nixpkgs cannot be evaluated here, so only the flake's check \`documents\` compares the documents of the options"
 fi
 

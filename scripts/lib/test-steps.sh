@@ -157,12 +157,15 @@ replay_fuzz_corpus() {
 
 short_tests() { are_named_tests_known && in_nextest --locked --tests --profile short --filterset "not ($RANDOM_TESTS)"; }
 
+check_interface() { tests/interface.py && scripts/check/interface.py; }
+
 step_format() { step format 'rustfmt on all Rust files' check_format; }
 step_lint-scripts() { step lint-scripts 'shellcheck, ruff and mypy on shell and Python files' scripts/check/lint.sh; }
 step_comments() { step comments 'the width of comments in Rust files' scripts/check/comments.py; }
 step_imports() { step imports 'cycles between modules' scripts/check/imports.py; }
 step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
 step_manual() { step manual 'the links of the manual as the packages ship it, and the pages that they cite' scripts/check/manual.py; }
+step_interface() { step interface 'that the changelog lists each break of the last release' check_interface; }
 step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
 step_suites-are-run() { step suites-are-run 'that each suite and each step is in one tier' scripts/check/suites.sh; }
 step_shared-build() { step shared-build 'that the tests and scripts/quick.sh share the build of cargo run' shares_build; }
@@ -332,7 +335,6 @@ step_netdev-clippy() {
     cargo clippy --locked --manifest-path "$NETDEV" --target-dir "$CARGO_TARGET_DIR/netdev" -- -D warnings
 }
 step_benchmarks-clippy() { step benchmarks-clippy 'lints of the comparison with etcd' lint_benchmarks; }
-step_api() { step api 'that Rust programs of each release still compile' scripts/check/api.sh; }
 step_package() { step package 'that cargo can package aspen-embedded with all that it needs' scripts/check/package.sh; }
 
 # The steps that are in no group.

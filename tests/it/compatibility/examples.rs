@@ -1,73 +1,22 @@
-//! Replays the examples of each release's HTTP documentation.
+//! Replays the examples of the last release's HTTP documentation.
 //!
-//! A reply may have more fields than it had, and other wording in its messages. Every other difference is
-//! listed here with its reason.
-
-use std::thread;
+//! A reply may have more fields than it had, and other wording in its messages. Any other difference is a
+//! break, so the changelog's upgrade steps must name the route.
 
 use serde_json::Value;
 
-use super::of_each_release;
-use crate::documentation::http_api::{matches, replay};
+use crate::documentation::http_api::{DOCUMENTED, matches, replay};
+
+const RELEASE: &str = include_str!("../../fixtures/baseline/release");
+const DOCUMENT: &str = include_str!("../../fixtures/baseline/http-api.md");
+const CHANGELOG: &str = include_str!("../../../CHANGELOG.md");
 
 /// Fields whose text is for people.
 const PROSE: [&str; 4] = ["message", "action", "detail", "reason"];
 
-/// A new store of this release was at revision 0. etcd's clients need it to be at 1, so every revision that
-/// the store assigns is one higher.
-const COUNTS_FROM_ZERO: &str = "0.1.0";
-
-/// A replay mostly waits for its watches to end, so this many together need less than one core.
-const PARALLEL_REPLAYS_COUNT: usize = 3;
-
-/// A text in the documented replies of a release that differs today.
-struct Difference {
-    release: &'static str,
-    documented: &'static str,
-    today: &'static str,
-}
-
-const DIFFERENCES: &[Difference] = &[
-    // The limit is 6 MiB, so the example's 5 MB of zeros are read, and refused as JSON.
-    Difference {
-        release: "0.1.0",
-        documented: r#""code":"body_too_large","message":"the body has more than the 4194304 bytes that a request may have","action":"split the request into smaller ones","details":{"max_bytes":4194304}"#,
-        today: r#""code":"bad_json""#,
-    },
-    // A new cluster has the newest version, and its members support it.
-    Difference { release: "0.1.1", documented: r#""cluster_version":1"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.1", documented: r#""supports_version":1"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.2", documented: r#""cluster_version":3"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.2", documented: r#""supports_version":3"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.3", documented: r#""cluster_version":4"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.3", documented: r#""supports_version":4"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.4", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.4", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.5", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.5", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.6", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.6", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.7", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.7", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
-    },
-    Difference { release: "0.1.8", documented: r#""cluster_version":6"#, today: r#""cluster_version":…"# },
-    Difference {
-        release: "0.1.8", documented: r#""supports_version":6"#, today: r#""supports_version":…"#
-    },
-];
+/// Fields that may be any number. A node may be applying an entry of its own, and a new cluster has the
+/// newest version.
+const ANY_NUMBER: [&str; 3] = ["lag_entries", "cluster_version", "supports_version"];
 
 /// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is
 /// dropped.
@@ -85,28 +34,6 @@ fn pattern(documented: &str) -> Option<Value> {
     serde_json::from_str(&json).ok().filter(Value::is_object)
 }
 
-fn raise_revisions(pattern: &mut Value) {
-    /// A restore adds this much to the revision.
-    const RESTORED: u64 = 1_000_000_000;
-    match pattern {
-        Value::Array(items) => items.iter_mut().for_each(raise_revisions),
-        Value::Object(fields) => {
-            // A restored key keeps the `create_revision` that the example's request gave it.
-            let is_restored = fields.get("mod_revision").and_then(Value::as_u64) > Some(RESTORED);
-            for (name, value) in fields {
-                match (name.as_str(), value.as_u64()) {
-                    ("create_revision", _) if is_restored => {}
-                    ("revision" | "create_revision" | "mod_revision", Some(revision)) => {
-                        *value = (revision + 1).into();
-                    }
-                    _ => raise_revisions(value),
-                }
-            }
-        }
-        _ => {}
-    }
-}
-
 /// Whether a program that expects the pattern understands the reply.
 fn fits(pattern: &Value, reply: &Value) -> bool {
     match (pattern, reply) {
@@ -121,8 +48,7 @@ fn fits(pattern: &Value, reply: &Value) -> bool {
         (Value::Object(fields), Value::Object(reply)) => fields.iter().all(|(name, value)| {
             reply.get(name).is_some_and(|reply| match name.as_str() {
                 name if PROSE.contains(&name) => reply.is_string(),
-                // The releases document 0, but a node may be applying an entry of its own at that moment.
-                "lag_entries" => reply.is_u64(),
+                name if ANY_NUMBER.contains(&name) => reply.is_u64(),
                 _ => fits(value, reply),
             })
         }),
@@ -130,66 +56,72 @@ fn fits(pattern: &Value, reply: &Value) -> bool {
     }
 }
 
-fn is_compatible(release: &str, documented: &str, reply: &str) -> bool {
-    let Some(mut pattern) = pattern(documented) else { return matches(documented, reply) };
-    if release == COUNTS_FROM_ZERO {
-        raise_revisions(&mut pattern);
-    }
+fn is_compatible(documented: &str, reply: &str) -> bool {
+    let Some(pattern) = pattern(documented) else { return matches(documented, reply) };
     serde_json::from_str(reply).is_ok_and(|reply| fits(&pattern, &reply))
 }
 
-/// Replays a release's document on a new node, and describes each reply that is not compatible.
-fn incompatible_replies(release: &str, document: &str) -> Vec<String> {
-    let mut document = document.to_owned();
-    for Difference { documented, today, .. } in DIFFERENCES.iter().filter(|listed| listed.release == release)
-    {
-        assert!(document.contains(documented), "{release} does not document {documented}");
-        document = document.replace(documented, today);
-    }
-    let mut broken = Vec::new();
-    for (example, reply) in replay(&document) {
-        let (line, command, documented) = (example.line, &example.command, example.reply.trim_end());
-        if !is_compatible(release, documented, &reply) {
-            broken.push(format!(
-                "{release}, line {line}:\n$ {command}\ndocumented: {documented}\nanswered:   {reply}"
-            ));
-        }
-    }
-    broken
+/// Whether the changelog's steps for an upgrade from `release` name the route that a command calls, as in
+/// `GET /nodes/{id}`.
+fn is_listed(changelog: &str, release: &str, command: &str) -> bool {
+    let Some((_, rest)) = changelog.split_once(&format!("### Upgrading from {release}\n")) else {
+        return false;
+    };
+    let steps = rest.lines().take_while(|line| !line.starts_with("## ") && !line.starts_with("### "));
+    let Some((_, url)) = command.split_once(DOCUMENTED) else { return false };
+    let called: Vec<_> = url.split([' ', '?', '\'', '"', '\n']).next().unwrap().split('/').collect();
+    steps.flat_map(|line| line.split('`').skip(1).step_by(2)).any(|span| {
+        let route: Vec<_> = span.rsplit(' ').next().unwrap().split('/').collect();
+        route.len() == called.len()
+            && route
+                .iter()
+                .zip(&called)
+                .all(|(segment, called)| segment == called || segment.starts_with('{'))
+    })
 }
 
 #[test]
-fn documented_examples_of_each_release_get_compatible_replies() {
-    let mut broken = Vec::new();
-    for releases in of_each_release("http-api.md").chunks(PARALLEL_REPLAYS_COUNT) {
-        thread::scope(|scope| {
-            let replays: Vec<_> = releases
-                .iter()
-                .map(|(release, document)| scope.spawn(|| incompatible_replies(release, document)))
-                .collect();
-            broken.extend(replays.into_iter().flat_map(|replay| replay.join().unwrap()));
-        });
+fn documented_examples_of_the_last_release_get_compatible_replies() {
+    let (release, mut broken) = (RELEASE.trim(), Vec::new());
+    for (example, reply) in replay(DOCUMENT) {
+        let (line, command, documented) = (example.line, &example.command, example.reply.trim_end());
+        if !is_compatible(documented, &reply) && !is_listed(CHANGELOG, release, command) {
+            broken.push(format!("line {line}:\n$ {command}\ndocumented: {documented}\nanswered:   {reply}"));
+        }
     }
-    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
+    assert!(
+        broken.is_empty(),
+        "restore these replies, or name their routes under \"### Upgrading from {release}\" in CHANGELOG.md:\n\n{}",
+        broken.join("\n\n")
+    );
+}
+
+#[test]
+fn only_the_upgrade_steps_from_the_last_release_list_a_break() {
+    let changelog = "### Upgrading from 2.0\n`GET /nodes/{id}`, /read\n### Added\n`POST /write`\n\
+                     ### Upgrading from 1.0\n`GET /cluster`\n";
+    let lists = |path| is_listed(changelog, "2.0", &format!("curl -s 'http://{DOCUMENTED}{path}?a=1'"));
+    assert!(lists("/nodes/1"));
+    for path in ["/nodes/1/elect", "/read", "/write", "/cluster"] {
+        assert!(!lists(path), "{path}");
+    }
 }
 
 #[test]
 fn only_further_fields_and_other_wording_are_compatible() {
     let documented = r#"{"revision":1,"id":"a…","at":…,"kvs":[{"more":false}],"message":"is \"…\"",…}"#;
     let reply = r#"{"revision":1,"id":"ab","at":null,"kvs":[{"more":false,"new":1}],"message":"other"}"#;
-    assert!(is_compatible("any", documented, reply));
+    assert!(is_compatible(documented, reply));
     for (right, wrong) in
         [(":1,", ":2,"), ("ab", "b"), ("\"at\"", "\"on\""), ("more", "less"), ("}]", "},{}]")]
     {
-        assert!(!is_compatible("any", documented, &reply.replace(right, wrong)), "{wrong}");
+        assert!(!is_compatible(documented, &reply.replace(right, wrong)), "{wrong}");
     }
-    assert!(!is_compatible(COUNTS_FROM_ZERO, documented, reply));
-    assert!(is_compatible(COUNTS_FROM_ZERO, documented, &reply.replace(":1,", ":2,")));
 }
 
 #[test]
 fn the_lag_may_be_any_number() {
-    let fits_lag = |reply| is_compatible("0.1.3", r#"{"lag_entries":0}"#, reply);
+    let fits_lag = |reply| is_compatible(r#"{"lag_entries":0}"#, reply);
     assert!(fits_lag(r#"{"lag_entries":1}"#) && !fits_lag(r#"{"lag_entries":"1"}"#) && !fits_lag("{}"));
 }
 

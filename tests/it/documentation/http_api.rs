@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::node::Node;
 
 /// The address that the document's examples use.
-const DOCUMENTED: &str = "127.0.0.1:4600";
+pub const DOCUMENTED: &str = "127.0.0.1:4600";
 
 /// A command of a `console` block with the whole reply that it shall give.
 pub struct Example {
@@ -60,26 +60,14 @@ pub fn matches(documented: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// The flags with which a document tells its reader to start the node.
-fn node_flags(document: &str) -> Vec<&str> {
-    let (_, rest) = document.split_once("```sh\naspen-node").expect("the document starts a node");
-    rest.lines().next().unwrap_or_default().split_whitespace().collect()
-}
-
 /// Runs the examples of a document in order on a new node, and returns each with the node's reply.
 pub fn replay(document: &str) -> Vec<(Example, String)> {
     let examples = examples(document);
     assert!(examples.len() >= 30, "only {} examples were found", examples.len());
 
     let dir = tempfile::tempdir().unwrap();
-    let flags = node_flags(document);
-    let mut node = Node::new(1, dir.path(), &flags);
-    if flags.is_empty() {
-        node.start_serving();
-    } else {
-        // The documents of earlier releases begin with `POST /init`.
-        node.start();
-    }
+    let mut node = Node::new(1, dir.path(), &[]);
+    node.start_serving();
     let addr = node.http().to_string();
     let run = |example: Example| {
         let command = example.command.replace(DOCUMENTED, &addr);

@@ -14,6 +14,7 @@ const RELEASES: &[(&str, &str)] = &[
     ("0.1.6", "26c09ae"),
     ("0.1.7", "6f9cbf0"),
     ("0.1.8", "e13a636f"),
+    ("0.1.9", "7c21ffa0"),
 ];
 
 /// The commit of a release.
@@ -22,10 +23,9 @@ pub fn commit_of(version: &str) -> &'static str {
     release.unwrap_or_else(|| panic!("add release {version} to RELEASES in {}", file!())).1
 }
 
-/// The version of the release that was made from a commit.
-pub fn version_of(commit: &str) -> &'static str {
-    let release = RELEASES.iter().find(|(_, listed)| *listed == commit);
-    release.unwrap_or_else(|| panic!("add commit {commit} to RELEASES in {}", file!())).0
+/// The version of each release.
+pub fn versions() -> impl Iterator<Item = &'static str> {
+    RELEASES.iter().map(|(version, _)| *version)
 }
 
 /// A file of a release, such as `0.1.1/backup.aspen`.

@@ -1,4 +1,4 @@
-# The options of each release still exist, and take the values that they took then. A failure ends the evaluation.
+# The values that the options take, and the settings that the module writes for them. A failure ends the evaluation.
 {
   lib,
   nixos,
@@ -20,18 +20,6 @@ let
   options = aspen: (evaluate aspen).config.services.aspen;
   written = aspen: (evaluate aspen).config.environment.etc."aspen/aspen.toml".source.settings;
 
-  fixtures = ../../tests/fixtures;
-  releases = lib.filter (lib.hasPrefix "release-") (lib.attrNames (builtins.readDir fixtures));
-  optionsOf =
-    release:
-    map (lib.removePrefix "nixos-option ") (
-      lib.filter (lib.hasPrefix "nixos-option ") (
-        lib.splitString "\n" (builtins.readFile (fixtures + "/${release}/interface.txt"))
-      )
-    );
-  released = lib.concatMap optionsOf releases;
-  declared = lib.catAttrs "name" (lib.optionAttrSetToDocList (evaluate { }).options.services.aspen);
-
   key = digits: lib.concatStrings (lib.replicate 32 digits);
   peers.berlin = {
     nodeId = 1;
@@ -40,8 +28,6 @@ let
 
   expect = expr: expected: { inherit expr expected; };
   failures = lib.runTests {
-    "test: the releases list options" = expect (lib.elem "services.aspen.enable" released) true;
-    "test: no option is gone" = expect (lib.subtractLists declared released) [ ];
     "test: a path literal as the backup directory" =
       expect
         (evaluate {
@@ -80,4 +66,4 @@ let
   };
 in
 assert lib.debug.throwTestFailures { inherit failures; } == null;
-runCommand "aspen-releases" { } "touch $out"
+runCommand "aspen-values" { } "touch $out"
