@@ -64,6 +64,16 @@ fn the_state_and_the_log_of_a_killed_0_1_8_keep_their_authors() {
     assert_opens_with_authors("0.1.8/data-dir-killed.tar.gz", &expected_of("0.1.8", "expected-killed.json"));
 }
 
+#[test]
+fn the_state_of_a_stopped_0_1_9_keeps_its_authors() {
+    assert_opens_with_authors("0.1.9/data-dir.tar.gz", &expected_of("0.1.9", "expected.json"));
+}
+
+#[test]
+fn the_state_and_the_log_of_a_killed_0_1_9_keep_their_authors() {
+    assert_opens_with_authors("0.1.9/data-dir-killed.tar.gz", &expected_of("0.1.9", "expected-killed.json"));
+}
+
 /// The log is not purged, so the new member applies all old entries.
 #[test]
 fn a_new_member_reads_the_authors_from_the_log_of_0_1_8() {
@@ -77,11 +87,12 @@ fn a_new_member_reads_the_authors_from_the_log_of_0_1_8() {
     assert!(!joiner.log().contains("arrived from the leader"), "it got a snapshot: {}", joiner.log());
 }
 
-#[test]
-fn the_change_files_of_0_1_8_name_their_authors() {
+fn assert_change_files_name_their_authors(release: &str) {
     let first = CHAIN_BASE_REVISION + 1;
     let mut history = programs::aspen();
-    history.args(["--json", "history", "--from", &first.to_string(), "--backup"]).arg(fixture("0.1.8/chain"));
+    history
+        .args(["--json", "history", "--from", &first.to_string(), "--backup"])
+        .arg(fixture(&format!("{release}/chain")));
     let mut found = Vec::new();
     for line in output_of(&mut history).lines() {
         let change: Value = serde_json::from_str(line).unwrap();
@@ -89,5 +100,15 @@ fn the_change_files_of_0_1_8_name_their_authors() {
     }
     // One revision may have several changes.
     found.dedup();
-    assert_eq!(found, expected_authors(&expected_of("0.1.8", "expected.json"), first));
+    assert_eq!(found, expected_authors(&expected_of(release, "expected.json"), first));
+}
+
+#[test]
+fn the_change_files_of_0_1_8_name_their_authors() {
+    assert_change_files_name_their_authors("0.1.8");
+}
+
+#[test]
+fn the_change_files_of_0_1_9_name_their_authors() {
+    assert_change_files_name_their_authors("0.1.9");
 }

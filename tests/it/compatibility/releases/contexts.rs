@@ -9,17 +9,17 @@ use serde_json::{Value, json};
 use super::{fixture, output_of, read_json};
 use crate::support::programs;
 
-#[test]
-fn the_contexts_of_0_1_8_are_listed_and_outlast_a_change() {
+fn assert_listed_and_changed(release: &str) {
+    let sample = format!("{release}/contexts.json");
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join(".config/aspen");
     let file = directory.join("contexts.json");
     fs::create_dir_all(&directory).unwrap();
-    fs::copy(fixture("0.1.8/contexts.json"), &file).unwrap();
+    fs::copy(fixture(&sample), &file).unwrap();
     let context =
         |words: &[&str]| output_of(programs::aspen().env("HOME", home.path()).arg("context").args(words));
 
-    let mut expected = read_json("0.1.8/contexts.json");
+    let mut expected = read_json(&sample);
     assert_eq!(serde_json::from_str::<Value>(&context(&["list", "--json"])).unwrap(), expected);
     let table = context(&["list"]);
     let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|row| row.split_whitespace().collect()).collect();
@@ -31,4 +31,14 @@ fn the_contexts_of_0_1_8_are_listed_and_outlast_a_change() {
     context(&["use", "home"]);
     expected["current"] = json!("home");
     assert_eq!(serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap(), expected);
+}
+
+#[test]
+fn the_contexts_of_0_1_8_are_listed_and_outlast_a_change() {
+    assert_listed_and_changed("0.1.8");
+}
+
+#[test]
+fn the_contexts_of_0_1_9_are_listed_and_outlast_a_change() {
+    assert_listed_and_changed("0.1.9");
 }

@@ -52,3 +52,8 @@ fn an_export_of_0_1_7_is_imported_and_exported_again() {
 fn an_export_of_0_1_8_is_imported_and_exported_again() {
     assert_imports_and_exports_again("0.1.8");
 }
+
+#[test]
+fn an_export_of_0_1_9_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("0.1.9");
+}
