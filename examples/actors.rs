@@ -40,10 +40,10 @@ impl Actor for Greeter {
 /// Returns the greeter's answer.
 pub async fn run() -> anyhow::Result<String> {
     // A session carries only actors that are named like a node's control actor.
-    let name = ActorName::released(NodeId(1_000)).to_string();
+    let name = ActorName::new(NodeId(1_000), 0).to_string();
     Actor::spawn(Some(name.clone()), Greeter, ()).await?;
-    let one = NodeServerHandle::start(NodeId(1), 0, &ActorName::released(NodeId(1))).await?;
-    let two = NodeServerHandle::start(NodeId(2), 0, &ActorName::released(NodeId(2))).await?;
+    let one = NodeServerHandle::start(NodeId(1), 0, &ActorName::new(NodeId(1), 0)).await?;
+    let two = NodeServerHandle::start(NodeId(2), 0, &ActorName::new(NodeId(2), 0)).await?;
 
     // Any `ClusterBidiStream` will do. The session lasts until one of its ends is dropped.
     let (near, far) = tokio::io::duplex(64 * 1024);

@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 const ALPNS: [&[u8]; 5] =
-    [b"aspen/raft/1", b"aspen/snapshot/1", b"aspen/client/1", b"aspen/join/1", b"aspen/agent/1"];
+    [b"aspen/raft/2", b"aspen/snapshot/2", b"aspen/client/2", b"aspen/join/2", b"aspen/actor/2"];
 const SOURCES: u8 = 20;
 const KEYS_OF_SOURCE: usize = 5;
 const UNDER_WAY_MAX_COUNT: usize = 256;

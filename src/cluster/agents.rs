@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use aspen_model::clock::now_ms;
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::status::{AgentReply, Diagnosis, MemberView};
-use aspen_model::{AgentError, AgentRequest, ClusterStatus, ClusterVersion, NodeId, NodeState, limits};
+use aspen_model::{AgentError, AgentRequest, ClusterStatus, NodeId, NodeState, limits};
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_service::Services;
@@ -29,7 +29,6 @@ use futures::stream::FuturesUnordered;
 use super::clocks;
 use super::control_plane::ActorCluster;
 use super::handler::{report_timeout, timeout_of};
-use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
 
@@ -42,13 +41,8 @@ const CHECK_INTERVAL_MS: u64 = 250;
 /// clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
-/// The first release that answers a request for its [`Setup`]. Earlier ones would drop the call.
-const SETUP_SINCE: [u32; 3] = [0, 1, 7];
-
 /// Maximum length of a log filter that an operator sets on a node.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
-
-const _: () = assert!(LOG_FILTER_MAX_BYTES * 8 <= REQUEST_MAX_BYTES);
 
 /// Calls the agent of any member, including this node. A member's agent reports on that member and runs
 /// operations there.
@@ -165,14 +159,8 @@ impl Agents {
 
     /// Fetches the settings of a member that the doctor compares, if that member has sent a report.
     async fn setup(&self, view: &MemberView, timeout: Duration) -> Option<(NodeId, Setup)> {
-        let report = view.report.as_ref()?;
-        let setup = if report.is_older_than(SETUP_SINCE) {
-            // The secret of such a member has only one line, whose fingerprint is in its report.
-            let secret = report.vitals.as_ref()?.declaration.as_ref()?.secret_check?;
-            Setup { secrets: vec![secret], ..Setup::default() }
-        } else {
-            self.actors.control_actor_of(view.node_id)?.setup(timeout).await?
-        };
+        view.report.as_ref()?;
+        let setup = self.actors.control_actor_of(view.node_id)?.setup(timeout).await?;
         Some((view.node_id, setup))
     }
 
@@ -271,11 +259,7 @@ impl NodeAgents for Agents {
             let chain = &self.replica.chain;
             let timeout = report_timeout(&self.replica.timings);
             let exchange = |node_id| async move {
-                // Skip members whose build does not support cluster version 5, because they would drop this
-                // call without answering.
-                if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
-                    && let Some(actor) = self.actors.control_actor_of(node_id)
-                {
+                if let Some(actor) = self.actors.control_actor_of(node_id) {
                     chain.merge(actor.chain(chain.last(), timeout).await);
                 }
             };
@@ -291,11 +275,7 @@ impl NodeAgents for Agents {
         Box::pin(async move {
             let timeout = request.duration() + timeout_of(&AgentRequest::Activity);
             let measure = |node_id| async move {
-                // Skip members whose build does not support cluster version 5, because they would drop this
-                // call without answering.
-                let knows_call = node_id == self.actors.own.node_id()
-                    || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
-                match self.actors.control_actor_of(node_id).filter(|_| knows_call) {
+                match self.actors.control_actor_of(node_id) {
                     Some(actor) => (node_id, actor.measure_load(request.clone(), timeout).await),
                     None => (node_id, None),
                 }

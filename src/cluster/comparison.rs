@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{ClusterVersion, Member, NodeId, NodeState};
+use aspen_model::{NodeId, NodeState};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::observe::format_ids;
 use futures::future::{BoxFuture, join_all};
@@ -47,12 +47,7 @@ impl Comparison {
     pub fn run(&self, bytes_per_second: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let status = self.cluster.status();
-            // Leave out members whose build does not support cluster version 4, because they would drop the
-            // hash requests without answering.
-            let can_hash =
-                |member: &&Member| member.supports_version.is_none_or(|it| it >= ClusterVersion::FOURTH);
-            let members: BTreeSet<NodeId> =
-                status.members.iter().filter(can_hash).map(|member| member.node_id).collect();
+            let members: BTreeSet<NodeId> = status.members.iter().map(|member| member.node_id).collect();
             if status.state != NodeState::Serving || members.len() < 2 {
                 return;
             }

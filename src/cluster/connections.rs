@@ -20,10 +20,9 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::control_plane::ActorCluster;
-use super::legacy;
 use super::node_server::{ByteStream, Session, Side};
 use aspen_transport::DialFailure;
-use aspen_transport::peer::connection::control::{ControlConnection, ControlProtocol};
+use aspen_transport::peer::connection::control::ControlConnection;
 
 /// Capacity of the queue of incoming connections that wait to be served. Each member opens only one
 /// connection at a time, so few ever wait.
@@ -93,7 +92,8 @@ async fn keep_dialing(cluster: ActorCluster, peer: NodeId) {
     let mut pause_ms = RECONNECT_MIN_MS;
     loop {
         let served = async {
-            serve(&cluster, dial(&cluster, peer).await?, Side::Opener).await.map_err(DialFailure::from)
+            let connection = ControlConnection::dial(&cluster.dialer, peer).await?;
+            serve(&cluster, connection, Side::Opener).await.map_err(DialFailure::from)
         };
         match served.await {
             Ok(()) => pause_ms = RECONNECT_MIN_MS,
@@ -107,39 +107,18 @@ async fn keep_dialing(cluster: ActorCluster, peer: NodeId) {
     }
 }
 
-async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection, DialFailure> {
-    let protocol = || match legacy::is_spoken_by(&cluster.dialer, peer) {
-        true => ControlProtocol::Legacy,
-        false => ControlProtocol::Actors,
-    };
-    let dialed = ControlConnection::dial(&cluster.dialer, peer, protocol()).await?;
-    // Check the protocol again. The handshake on this connection may have just revealed that the member was
-    // upgraded, and so needs another protocol.
-    if dialed.protocol != protocol() {
-        return Err("it was restarted with another version".to_owned().into());
-    }
-    Ok(dialed)
-}
-
-/// Runs a `ractor_cluster` session or the legacy protocol on a connection to a member, until the session or
+/// Runs a `ractor_cluster` session on a connection to a member, until the session or
 /// the connection ends. Fails only if the session cannot be opened.
 async fn serve(cluster: &ActorCluster, control: ControlConnection, side: Side) -> Result<(), String> {
     let (peer, connection) = (control.peer, &control.connection);
-    match control.protocol {
-        ControlProtocol::Actors => {
-            let mut session = open_session(cluster, peer, connection, side).await?;
-            cluster.members.note_open(peer, connection);
-            tracing::debug!(%peer, "the actor session with node {peer} is ready");
-            tokio::select! {
-                () = session.ended() => {}
-                _ = connection.closed() => {}
-            }
-        }
-        ControlProtocol::Legacy => {
-            cluster.members.note_open(peer, connection);
-            legacy::serve(connection, &cluster.own).await;
-        }
+    let mut session = open_session(cluster, peer, connection, side).await?;
+    cluster.members.note_open(peer, connection);
+    tracing::debug!(%peer, "the actor session with node {peer} is ready");
+    tokio::select! {
+        () = session.ended() => {}
+        _ = connection.closed() => {}
     }
+    drop(session);
     let reason = cluster.dialer.close_reason(connection);
     let reason = reason.map_or_else(|| "its session ended".to_owned(), |why| why.to_string());
     tracing::debug!(%peer, "the actor session with node {peer} has ended: {reason}");

@@ -237,7 +237,7 @@ impl ControlRef {
     }
 }
 
-pub(crate) fn millis_since(began: Instant) -> u64 {
+fn millis_since(began: Instant) -> u64 {
     u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -361,7 +361,7 @@ async fn operate(
 
 /// Returns the error for a request that this build cannot decode, for example because a node of a different
 /// version sent it.
-pub(crate) fn not_understood(node_id: NodeId, reason: String) -> AgentError {
+fn not_understood(node_id: NodeId, reason: String) -> AgentError {
     AgentError::NotUnderstood { node_id, version: env!("CARGO_PKG_VERSION").to_owned(), reason }
 }
 
@@ -380,9 +380,7 @@ async fn lead(
     // machine keeps sending while it waits for a node ID. The leader's membership reconciler already logs why
     // that machine must wait.
     if handler.is_leader() && !matches!(request, ForwardRequest::Apply(_)) {
-        let from =
-            from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));
-        tracing::info!("the control actor takes a call from {from}: {what}");
+        tracing::info!("the control actor takes a call from node {from}: {what}");
     }
     handler.lead(request).await
 }

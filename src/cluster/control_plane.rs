@@ -2,14 +2,13 @@
 //!
 //! # Invariants
 //! A call to a control actor never opens a connection. If there is no session with the member, the call fails
-//! at once, and its error says that nothing was sent. Members on release 0.1.1 have no control actor, and are
-//! called through the `legacy` module instead.
+//! at once, and its error says that nothing was sent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
-use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, ClusterVersion, NodeId, limits};
+use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId, limits};
 use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
 use aspen_store::runtime::threads;
 use futures::future::BoxFuture;
@@ -19,7 +18,6 @@ use tokio::sync::oneshot;
 use super::actor_name::ActorName;
 use super::control_actor::{ControlRef, HandlerSlot};
 use super::hashes::Hashes;
-use super::legacy;
 use super::messages::{AgentAnswer, LeaderAnswer, LeaderCall};
 use super::node_server::NodeServerHandle;
 use super::reachability::{Lost, Reachability};
@@ -50,7 +48,7 @@ impl ActorCluster {
         Box::pin(async move {
             let node_id = dialer.node_id();
             let boot = dialer.endpoint.boot();
-            let name = ActorName::claim(node_id, boot);
+            let name = ActorName::new(node_id, boot);
             // Start the control actor before the node server. Every session then tells its peer about the
             // actor before the session becomes ready.
             let (own, slot) = ControlRef::spawn(node_id, &name).await?;
@@ -72,20 +70,15 @@ impl ActorCluster {
         }
         let is_report = request == AgentRequest::Report;
         let began_ms = now_ms();
-        let answer = match (self.control_actor_of(node_id), self.members.connection(node_id)) {
-            (Some(actor), _)
-                if is_report && self.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FOURTH) =>
-            {
+        let answer = match self.control_actor_of(node_id) {
+            Some(actor) if is_report => {
                 let mut base = self.members.report_base(node_id);
                 let answer = actor.report(&mut base, timeout).await;
                 self.members.set_report_base(node_id, base);
                 answer
             }
-            (Some(actor), _) => actor.operate(request, timeout).await,
-            (None, Some(open)) if legacy::is_spoken_on(&open) => {
-                legacy::operate(node_id, &open, request, timeout).await
-            }
-            (None, _) => {
+            Some(actor) => actor.operate(request, timeout).await,
+            None => {
                 let Lost { since_ms, reason, .. } = self.lost(node_id);
                 return Err(AgentError::Unreachable { node_id, since_ms, reason });
             }
@@ -166,11 +159,8 @@ impl ControlPlane for ActorCluster {
     ) -> BoxFuture<'_, Result<LeaderAnswer, ForwardError>> {
         Box::pin(async move {
             if let Some(actor) = self.control_actor_of(leader) {
-                let call = LeaderCall { from: Some(self.own.node_id()), request };
+                let call = LeaderCall { from: self.own.node_id(), request };
                 return actor.lead(call, Duration::from_millis(timeout_ms)).await;
-            }
-            if legacy::is_spoken_by(&self.dialer, leader) {
-                return legacy::call_leader(&self.dialer, leader, request, timeout_ms).await;
             }
             let reason = format!("there is no actor session with it: {}", self.lost(leader).reason);
             Err(ForwardError::Unreachable { node_id: leader, reason })

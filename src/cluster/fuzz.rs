@@ -61,10 +61,7 @@ pub fn agent_seeds() -> Seeds {
         ("request", of(b'q', AgentRequest::TransferLeader { to: Some(NodeId(3)) })),
         ("filter", of(b'q', AgentRequest::SetLogFilter { filter: None })),
         ("answer", of(b'a', AgentAnswer::Err(not_leading))),
-        (
-            "call",
-            of(b'c', LeaderCall { from: Some(NodeId(2)), request: ForwardRequest::TransferLeader(None) }),
-        ),
+        ("call", of(b'c', LeaderCall { from: NodeId(2), request: ForwardRequest::TransferLeader(None) })),
         ("chunk", of(b'h', HashCall::Hash(Chunk::default()))),
         ("hashed", of(b'd', Some(Hashed::default()))),
         ("chain", br#"b{"arrived_ms":2,"restorable_ms":1}"#.to_vec()),

@@ -24,7 +24,6 @@ pub mod control_plane;
 pub mod fuzz;
 mod handler;
 pub mod hashes;
-pub mod legacy;
 pub mod line;
 pub mod messages;
 pub mod node_server;

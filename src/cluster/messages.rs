@@ -41,18 +41,17 @@ pub enum ControlMessage {
     #[rpc]
     Hash(Json<HashCall>, RpcReplyPort<Json<Option<Hashed>>>),
     /// Return the node's status report, encoded as edits to an earlier report. The argument is the ID of the
-    /// earlier report that the caller has. Only builds that support cluster version 4 know this call.
+    /// earlier report that the caller has.
     #[rpc]
     Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
     /// Exchange progress reports for the continuous backup (called a chain): the caller sends its own, and
-    /// gets back the newest. Only builds that support cluster version 5 know this call.
+    /// gets back the newest.
     #[rpc]
     Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
-    /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.
+    /// Measure the load of the node's clients.
     #[rpc]
     Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
-    /// Return the node's settings with fingerprints for its secrets, for `aspen doctor`. Releases up to
-    /// 0.1.6 do not know this call.
+    /// Return the node's settings with fingerprints for its secrets, for `aspen doctor`.
     #[rpc]
     Fingerprints(RpcReplyPort<Json<Setup>>),
 }
@@ -66,8 +65,8 @@ pub type LeaderAnswer = Result<ForwardReply, ClusterError>;
 /// An administrative request that only the leader serves, such as a membership change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LeaderCall {
-    /// The calling member, for the log. It is `None` if the caller is an older build without a control actor.
-    pub from: Option<NodeId>,
+    /// The calling member, for the log.
+    pub from: NodeId,
     /// The request that the leader is to serve.
     pub request: ForwardRequest,
 }
@@ -104,8 +103,7 @@ mod tests {
     /// Members of different versions exchange these bytes.
     #[test]
     fn a_leader_call_keeps_its_encoding() {
-        let call =
-            LeaderCall { from: Some(NodeId(2)), request: ForwardRequest::TransferLeader(Some(NodeId(3))) };
+        let call = LeaderCall { from: NodeId(2), request: ForwardRequest::TransferLeader(Some(NodeId(3))) };
         assert_eq!(Json::new(call).into_bytes(), br#"{"from":2,"request":{"TransferLeader":3}}"#);
     }
 

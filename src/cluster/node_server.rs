@@ -105,8 +105,7 @@ impl NodeServerHandle {
             SpawnErr::StartupFailed(format!("{advice}: {error}").into())
         })?;
         let sessions = Sessions::default();
-        let serves_old_releases = *control == ActorName::released(node_id);
-        let subscription = Box::new(Subscription { sessions: sessions.clone(), serves_old_releases });
+        let subscription = Box::new(Subscription { sessions: sessions.clone() });
         let subscribed =
             server.cast(NodeServerMessage::SubscribeToEvents { id: "aspen".to_owned(), subscription });
         subscribed.map_err(|_| SpawnErr::StartupFailed(AttachError::ServerStopped.into()))?;
@@ -163,7 +162,7 @@ impl NodeServerHandle {
     /// Like [`Self::actor`], for the control actor that `peer` has named when its session opened.
     pub(crate) fn control_actor<M: Message>(&self, peer: NodeId) -> Option<ActorRef<M>> {
         let (session, name) = self.sessions.with(peer)?;
-        proxy(&session, &name.to_string())
+        proxy(&session, &name?.to_string())
     }
 }
 

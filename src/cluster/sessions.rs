@@ -38,8 +38,8 @@ struct Table {
 
 struct Entry {
     peer: NodeId,
-    /// The name of the peer's control actor.
-    control: ActorName,
+    /// The name of the peer's control actor, once the peer has stated it.
+    control: Option<ActorName>,
     stage: watch::Sender<Stage>,
     /// The actor that runs the session. It is `None` until the node server reports that it has opened the
     /// session.
@@ -61,9 +61,7 @@ impl Sessions {
         table.labels += 1;
         let label = format!("node {peer}, session {}", table.labels);
         let (stage, stage_seen) = watch::channel(Stage::Opening);
-        table
-            .by_label
-            .insert(label.clone(), Entry { peer, control: ActorName::released(peer), stage, actor: None });
+        table.by_label.insert(label.clone(), Entry { peer, control: None, stage, actor: None });
         Session { sessions: self.clone(), label, stage: stage_seen }
     }
 
@@ -84,7 +82,7 @@ impl Sessions {
 
     /// Returns the actor that runs the ready session with `peer`, if there is such a session, and the name of
     /// the peer's control actor.
-    pub(crate) fn with(&self, peer: NodeId) -> Option<(ActorCell, ActorName)> {
+    pub(crate) fn with(&self, peer: NodeId) -> Option<(ActorCell, Option<ActorName>)> {
         let table = lock(&self.0);
         let is_ready = |entry: &&Entry| entry.peer == peer && *entry.stage.borrow() == Stage::Ready;
         let ready = table.by_label.values().filter(is_ready);
@@ -133,8 +131,6 @@ impl Drop for Session {
 /// value when it stops, which marks all sessions as ended.
 pub(crate) struct Subscription {
     pub sessions: Sessions,
-    /// Whether releases before 0.1.8 find this node's control actor by the name that they expect.
-    pub serves_old_releases: bool,
 }
 
 impl Subscription {
@@ -159,19 +155,7 @@ impl NodeEventSubscription for Subscription {
 
     fn node_session_authenticated(&self, session: NodeServerSessionInformation) {
         let stated = session.peer_name.as_ref().and_then(|server| ActorName::stated_in(&server.name));
-        self.update(&session, |entry| match stated {
-            Some(name) => entry.control = name,
-            None if self.serves_old_releases => {}
-            // The session has not announced any actor yet, because it first awaits a reply of the node
-            // server.
-            None => {
-                session.actor.kill();
-                tracing::warn!(
-                    "node {} runs a release before 0.1.8, which cannot tell this node from another node with the same ID in this process. Upgrade it, or run only one node in this process",
-                    entry.peer
-                );
-            }
-        });
+        self.update(&session, |entry| entry.control = stated);
     }
 
     fn node_session_ready(&self, session: NodeServerSessionInformation) {

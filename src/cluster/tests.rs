@@ -6,7 +6,7 @@
 mod doctor;
 mod host_actors;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +17,7 @@ use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
 use aspen_service::doctor::Setup;
 use aspen_service::replica::chain_progress::ChainReport;
 use futures::future::BoxFuture;
-use iroh::endpoint::{PortmapperConfig, presets};
-use iroh::{Endpoint, EndpointAddr, RelayMode};
-use ractor::{ActorRef, BytesConvertable};
+use ractor::ActorRef;
 use ractor_cluster::NodeServerMessage;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::Semaphore;
@@ -29,7 +27,6 @@ use super::actor_name::ActorName;
 use super::control_actor::{CALLS_MAX_COUNT, ControlHandler, ControlRef};
 use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
-use super::legacy;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, LeaderAnswer, LeaderCall};
 use super::node_server::{AttachError, ByteStream, NodeServerHandle, Session, Side};
 
@@ -113,9 +110,7 @@ impl Node {
     async fn start(id: u64, boot: u64) -> Self {
         Self {
             id: NodeId(id),
-            server: NodeServerHandle::start(NodeId(id), boot, &ActorName::released(NodeId(id)))
-                .await
-                .unwrap(),
+            server: NodeServerHandle::start(NodeId(id), boot, &ActorName::new(NodeId(id), 0)).await.unwrap(),
         }
     }
 
@@ -135,7 +130,7 @@ fn duplex() -> (DuplexStream, DuplexStream) {
 }
 
 async fn control_actor(id: u64) -> (ControlRef, Arc<Stub>) {
-    let (own, slot) = ControlRef::spawn(NodeId(id), &ActorName::released(NodeId(id))).await.unwrap();
+    let (own, slot) = ControlRef::spawn(NodeId(id), &ActorName::new(NodeId(id), 0)).await.unwrap();
     let stub = Arc::new(Stub { begun: Semaphore::new(0) });
     slot.fill(stub.clone());
     (own, stub)
@@ -153,7 +148,7 @@ async fn remote_actor(id: u64) -> (ControlRef, Arc<Stub>, [Session; 2]) {
 }
 
 fn transfer(to: Option<u64>) -> LeaderCall {
-    LeaderCall { from: Some(NodeId(1)), request: ForwardRequest::TransferLeader(to.map(NodeId)) }
+    LeaderCall { from: NodeId(1), request: ForwardRequest::TransferLeader(to.map(NodeId)) }
 }
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
@@ -215,7 +210,7 @@ async fn calls_that_cannot_be_served_are_refused_and_the_session_goes_on() {
     let Json(answer) = actor.call(undecodable, Some(TIMEOUT)).await.unwrap().unwrap();
     assert!(matches!(answer, Ok(Err(AgentError::NotUnderstood { .. }))), "{answer:?}");
 
-    let read = LeaderCall { from: None, request: ForwardRequest::ReadIndex(None) };
+    let read = LeaderCall { from: NodeId(1), request: ForwardRequest::ReadIndex(None) };
     let refused = remote.lead(read, TIMEOUT).await.unwrap().unwrap_err();
     assert!(refused.to_string().contains("not a control call"), "{refused}");
 
@@ -251,14 +246,14 @@ async fn a_new_session_replaces_the_one_with_the_same_process_or_its_predecessor
 #[tokio::test]
 async fn a_call_reaches_the_actor_that_the_peer_has_named_and_never_another_with_its_id() {
     let id = NodeId(70);
-    let (released, _) = control_actor(70).await;
-    let name = ActorName::unique(id, 1);
+    let (other, _) = control_actor(70).await;
+    let name = ActorName::new(id, 1);
     let (own, slot) = ControlRef::spawn(id, &name).await.unwrap();
     slot.fill(Arc::new(Stub { begun: Semaphore::new(0) }));
     let callee = Node { id, server: NodeServerHandle::start(id, 1, &name).await.unwrap() };
     let caller = Node::start(71, 1).await;
     let _sessions = caller.connect(&callee).await;
-    assert!(caller.server.actor::<()>(id, &released.cell().get_name().unwrap()).is_some());
+    assert!(caller.server.actor::<()>(id, &other.cell().get_name().unwrap()).is_some());
     assert_eq!(ControlRef::of(&caller.server, id).unwrap().cell().get_id().pid(), own.cell().get_id().pid());
 
     own.cell().stop(None);
@@ -269,32 +264,6 @@ async fn a_call_reaches_the_actor_that_the_peer_has_named_and_never_another_with
         }
     })
     .await;
-}
-
-#[tokio::test]
-async fn only_a_node_with_the_released_name_has_sessions_with_older_releases() {
-    let id = NodeId(80);
-    for (name, is_served) in [(ActorName::released(id), true), (ActorName::unique(id, 1), false)] {
-        let server = NodeServerHandle::start(id, 1, &name).await.unwrap();
-        for side in [Side::Opener, Side::Acceptor] {
-            // This is the node server of 0.1.7, whose name states no actor.
-            let old = || "node-81-0000000000000001".to_owned();
-            let old = ractor_cluster::NodeServer::new(0, "aspen".to_owned(), old(), old(), None, None)
-                .with_listen_addr(Ipv4Addr::LOCALHOST.into());
-            let (old, _) = ractor::Actor::spawn(None, old, ()).await.unwrap();
-            let (near, far) = duplex();
-            let stream = Box::new(ByteStream(far));
-            old.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server: side == Side::Opener })
-                .unwrap();
-            let attached = server.attach(NodeId(81), ByteStream(near), side).await;
-            assert_eq!(
-                attached.err(),
-                (!is_served).then_some(AttachError::Ended(NodeId(81))),
-                "{name} {side:?}"
-            );
-            old.stop(None);
-        }
-    }
 }
 
 /// The listener hands the server its streams in the same way.
@@ -325,42 +294,4 @@ async fn a_stream_that_is_unresponsive_or_corrupt_is_closed() {
     corrupt.write_all(&[0xff; 64]).await.unwrap();
     let attached = node.server.attach(NodeId(72), ByteStream(far), Side::Acceptor).await;
     assert_eq!(attached.err(), Some(AttachError::Ended(NodeId(72))));
-}
-
-#[tokio::test]
-async fn calls_in_the_legacy_protocol_reach_the_control_actor() {
-    const ALPN: &[u8] = b"aspen/agent/1";
-    let bind = async || {
-        let builder = Endpoint::builder(presets::Minimal).alpns(vec![ALPN.to_vec()]);
-        let builder = builder.relay_mode(RelayMode::Disabled).portmapper_config(PortmapperConfig::Disabled);
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        builder.clear_ip_transports().bind_addr(loopback).unwrap().bind().await.unwrap()
-    };
-    let (caller, callee, (own, _)) = (bind().await, bind().await, control_actor(80).await);
-    let addr = EndpointAddr::new(callee.id()).with_ip_addr(callee.bound_sockets()[0]);
-    tokio::spawn(async move { legacy::serve(&callee.accept().await.unwrap().await.unwrap(), &own).await });
-    let connection = caller.connect(addr, ALPN).await.unwrap();
-    assert!(legacy::is_spoken_on(&connection));
-
-    let exchange = async |request: &[u8]| {
-        let (mut send, mut recv) = connection.open_bi().await.unwrap();
-        send.write_all(request).await.ok();
-        send.finish().ok();
-        in_time(recv.read_to_end(ANSWER_MAX_BYTES)).await.unwrap()
-    };
-    assert_eq!(exchange(br#""elect""#).await, br#"{"Ok":{"elect":{"node_id":9,"leader":null,"term":1}}}"#);
-    for (request, why) in [
-        (br#""an_operation_of_tomorrow""#.to_vec(), "unknown variant"),
-        (vec![b' '; legacy::REQUEST_MAX_BYTES + 1], "more than"),
-    ] {
-        let refused = Json::<AgentAnswer>::from_bytes(exchange(&request).await).0.unwrap().unwrap_err();
-        assert!(
-            matches!(&refused, AgentError::NotUnderstood { reason, .. } if reason.contains(why)),
-            "{refused}"
-        );
-    }
-    assert_eq!(legacy::operate(NodeId(80), &connection, AgentRequest::Elect, TIMEOUT).await, Ok(elected()));
-    let late =
-        legacy::operate(NodeId(80), &connection, AgentRequest::Snapshot, Duration::from_millis(20)).await;
-    assert!(matches!(late, Err(AgentError::NoAnswer { .. })), "{late:?}");
 }

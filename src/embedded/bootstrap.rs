@@ -43,9 +43,9 @@
 //! - The handle works on any executor, but its client needs a Tokio runtime whose time is not paused.
 //! - Two providers of rustls are linked. A program that relies on the default provider must install one.
 //! - ractor is built with its feature `cluster`, so each message type of the program's own actors needs an
-//!   implementation of `Message`. Names of actors such as `control-1` are reserved for the node. The
-//!   program's actors are not announced to the other members, but a malicious member could send them
-//!   messages.
+//!   implementation of `Message`. Names of actors that begin with `control-` and a number are reserved for
+//!   the node. The program's actors are not announced to the other members, but a malicious member could send
+//!   them messages.
 //! - The members can also reach the nodes of other clusters in the same process, so embed only clusters that
 //!   trust each other.
 //! - iroh sees all of the machine's interfaces. `iroh_allow` and `iroh_deny` still filter packets, but do not

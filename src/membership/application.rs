@@ -43,8 +43,7 @@ pub enum Cause {
     #[display("its data directory is that of an earlier member")]
     NoLeader,
     /// A member is still in contact with another process that uses this machine's node ID. The machine needs
-    /// no new ID. It only asks whether its own data directory is a copy of that other process's. Releases
-    /// before 0.1.5 cannot decode this variant, and do not answer.
+    /// no new ID. It only asks whether its own data directory is a copy of that other process's.
     #[display("another process may run under its ID")]
     Disputed,
 }
@@ -71,7 +70,7 @@ pub struct Held {
 
 impl Held {
     /// Returns this value, changed to tell the leader that the machine holds writes which its cluster lacks.
-    /// The change sets the committed index to `u64::MAX`, so that a leader of any release finds that entry
+    /// The change sets the committed index to `u64::MAX`, so that the leader finds that entry
     /// missing from its own log.
     #[must_use]
     pub fn diverged(self) -> Self {
@@ -112,11 +111,10 @@ pub struct ApplyCall {
     /// The hash of the secret of the machine's join ticket, if it has one.
     pub ticket: Option<SecretHash>,
     /// The machine's last committed entry, with the hash of its log up to that entry. It is `None` if the
-    /// machine cannot read its state, or runs release 0.1.3.
+    /// machine cannot read its state.
     ///
     /// If a running node reports that it holds writes which its cluster lacks, this is the last entry of its
-    /// log instead. Release 0.1.4 ignores that entry.
-    #[serde(default)]
+    /// log instead.
     pub position: Option<Position>,
 }
 
@@ -170,8 +168,7 @@ pub enum Decision {
     /// leader has committed every entry in the machine's log.
     SameHistory,
     /// The machine is a copy of a running node: since its request was sent, another process has answered
-    /// under the same node ID. Releases before 0.1.5 cannot decode this variant, and send their request
-    /// again.
+    /// under the same node ID.
     Copy,
 }
 

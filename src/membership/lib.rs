@@ -13,4 +13,5 @@ pub mod lineage;
 pub mod members;
 pub mod reconciler;
 pub mod recovery;
+pub mod too_old;
 pub mod vouchers;

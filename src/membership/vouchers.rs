@@ -25,7 +25,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::{ClusterId, ClusterVersion, NodeId, NodeInfo, PublicKey};
+use aspen_model::{ClusterId, NodeId, NodeInfo, PublicKey};
 use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::types::LogId;
 
@@ -85,17 +85,10 @@ impl Collection {
     }
 
     /// Returns the members to ask for a voucher (a signed membership): those that have not yet signed
-    /// `logged`, the membership in this node's log. Only connected members that support cluster version 4 are
-    /// returned. `connected` returns the highest cluster version that a member supports, or `None` if it is
-    /// not connected.
-    pub fn due(
-        &self,
-        logged: &Members,
-        connected: impl Fn(NodeId, PublicKey) -> Option<ClusterVersion>,
-    ) -> Vec<NodeId> {
-        let due = logged.nodes.iter().filter(|(node_id, NodeInfo { public_key, .. })| {
-            self.signed.get(public_key) < logged.log_id.as_ref()
-                && connected(**node_id, *public_key) >= Some(ClusterVersion::FOURTH)
+    /// `logged`, the membership in this node's log. Only connected members are returned.
+    pub fn due(&self, logged: &Members, is_connected: impl Fn(PublicKey) -> bool) -> Vec<NodeId> {
+        let due = logged.nodes.iter().filter(|(_, NodeInfo { public_key, .. })| {
+            self.signed.get(public_key) < logged.log_id.as_ref() && is_connected(*public_key)
         });
         due.map(|(node_id, _)| *node_id).collect()
     }

@@ -237,12 +237,12 @@ pub enum JoinRefusal {
         /// The limit.
         max: usize,
     },
-    /// The node's build does not support the cluster's version, so it could not apply the log.
+    /// The node's build does not support the cluster's version, or the one that the members require of peers.
     #[error(
-        "the cluster is at version {version}, but the new node's build supports only versions up to {supports}"
+        "the cluster needs version {version}, but the new node's build supports only versions up to {supports}"
     )]
     TooOld {
-        /// The cluster's version.
+        /// The cluster version that the joining node must support.
         version: ClusterVersion,
         /// The newest cluster version that the joining node supports.
         supports: ClusterVersion,

@@ -67,6 +67,9 @@ impl ClusterVersion {
     /// From this version on, each revision records its author, and a client's token can be replaced.
     pub const SIXTH: Self = Self(6);
 
+    /// The version that the build of every peer must support, whatever version the cluster has.
+    pub const REQUIRED_OF_PEERS: Self = Self::SIXTH;
+
     /// The newest version that this build supports. It also supports all earlier ones.
     pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::SIXTH };
 }

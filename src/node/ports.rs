@@ -6,7 +6,6 @@ use std::sync::Arc;
 use aspen_access::tunneled::Tunneled;
 use aspen_api::ApiState;
 use aspen_cluster::connections::Connections;
-use aspen_cluster::legacy::Forwarded;
 use aspen_service::members::name_ticket::NameTickets;
 use aspen_transport::network::relay::RelayServer;
 use aspen_transport::peer::bootstrap::static_cluster::StaticBootstrap;
@@ -66,7 +65,7 @@ pub(crate) fn serve_peers(
     let handlers = Handlers {
         raft: raft.clone(),
         inbox,
-        forward: Arc::new(Forwarded { requests: services.forwarded.clone(), own: actors.own.clone() }),
+        forward: services.forwarded.clone(),
         tunnels: Some(Tunnels { service: services.clone(), connections, stopping: tasks.http_stop.clone() }),
         consensus,
         reader: reader.clone(),

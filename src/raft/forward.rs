@@ -75,8 +75,7 @@ pub enum ForwardRequest {
     /// Like `RenewLeases`, but the follower includes its ID and its vote. As in `ReadIndex`, the follower
     /// then counts towards the majority that confirms the leader. This request needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
-    /// Run a read on the leader, on behalf of a member that lags. Each such request needs its own stream,
-    /// because a leader on release 0.1.1 closes the stream when it receives this request.
+    /// Run a read on the leader, on behalf of a member that lags.
     Read(LeaderRead),
     /// Return the leases that were not renewed in this term, and how long each has been idle. It needs
     /// cluster version 3.
@@ -99,7 +98,7 @@ pub enum ForwardRequest {
     /// that an operator removes may not.
     Reconcile(MembershipChange),
     /// End the downgrade window, the time after an upgrade in which members can still return to the older
-    /// release. The leader must support cluster version 4.
+    /// release.
     FinalizeUpgrade,
 }
 

@@ -331,12 +331,6 @@ impl Guard {
         self.step(Event::Foreign(key, node_id, cluster_id)).await;
     }
 
-    /// Records that the member `by`, which runs a release older than 0.1.4, has refused this node because it
-    /// considers this node's data rolled back.
-    pub async fn note_refusal(&self, by: NodeId) {
-        self.step(Event::Refused(by)).await;
-    }
-
     /// Records the log position and vote that a member reports to have on disk. Returns the furthest position
     /// that this member has reported so far.
     pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: DurablePosition) -> DurablePosition {

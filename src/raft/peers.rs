@@ -71,8 +71,9 @@ pub trait Peers: Send + Sync + 'static {
         self.guard()?.reason()
     }
 
-    /// Explains why this node cannot reach any peer, with advice for the operator. Returns `None` if no cause
-    /// is known. Refusals by other members are reported by `refusal` instead.
+    /// Explains why this node cannot reach any peer, or why it refuses one as too old, with advice for the
+    /// operator. Returns `None` if no cause is known. Refusals by other members are reported by `refusal`
+    /// instead.
     fn isolation_cause(&self) -> Option<String> {
         None
     }

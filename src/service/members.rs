@@ -289,7 +289,6 @@ impl ClusterController for RaftCluster {
     fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FinalizedForm, ClusterError>> {
         Box::pin(async move {
             self.state.await_linearizable(deadline()).await?;
-            version::ensure_leader_can_finalize(&self.replica)?;
             let request = ForwardRequest::FinalizeUpgrade;
             let repeatable = true;
             match self

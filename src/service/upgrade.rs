@@ -9,8 +9,7 @@
 //!
 //! - The version never rises past a member's `cluster_version_max`.
 //! - The version rises only once this node has a report from every member, sent after that member's last
-//!   recorded start. Members whose builds do not support version 4 are exempt, because they do not report the
-//!   two inputs.
+//!   recorded start.
 //! - While a machine is rejoining under a new ID (healing), only `aspen upgrade finalize` raises the version.
 
 use std::time::Duration;
@@ -106,12 +105,10 @@ impl Upgrade {
         let members = recorded.into_iter().map(|(node_id, known)| {
             let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
             let starts = known.map(|known| known.starts);
-            // A member with an older build reports no downgrade settings, so the defaults are assumed. The
-            // same goes for all members if the services run outside a full node, as in the simulation.
-            let is_older = known.is_some() && supports < ClusterVersion::FOURTH;
+            // The defaults are assumed if the services run outside a full node, as in the simulation.
             let (terms, answers) = if own.is_some() && node_id == own_id {
                 (own.clone(), true)
-            } else if own.is_none() || is_older {
+            } else if own.is_none() {
                 (Some(RollbackTerms::default()), true)
             } else {
                 let reported = replica.reports.last(node_id).unwrap_or_default();

@@ -6,7 +6,6 @@ pub mod cause_report;
 pub mod connection;
 pub mod discovery;
 pub mod handlers;
-pub(crate) mod legacy;
 pub mod raft;
 pub(crate) mod rollback;
 pub mod server;

@@ -4,7 +4,6 @@
 
 mod behaviour;
 mod examples;
-mod legacy_protocols;
 mod programs;
 mod releases;
 mod settings;

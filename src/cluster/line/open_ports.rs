@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const PROBE_TIMEOUT_MS: u64 = 5_000;
 
 /// How long callers wait for the first probe of a target. A closed router never answers, so this delays the
-/// doctor. Older releases wait only 600 ms for the reply.
+/// doctor.
 const FIRST_WAIT_MS: u64 = 250;
 
 /// How long a target counts as open before it is probed again. Operators rarely close a port.

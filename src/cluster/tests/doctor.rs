@@ -465,6 +465,7 @@ fn advice_fits_the_way_of_forming_and_yields_to_the_reconciler() {
     };
     down(None).advises("member_down", "member remove 3");
     down(Some(Occupant::Waiting)).advises("member_down", "a new ID");
+    down(Some(Occupant::TooOld)).advises("member_down", "install the new release");
     for (code, about, part) in [
         ("membership_waits", 31, "in its place in `peers`"),
         ("membership_waits", 3, "the leader's finding"),

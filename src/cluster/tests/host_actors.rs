@@ -64,14 +64,15 @@ async fn a_session_leaves_the_actors_of_the_host_alone_unlike_a_plain_one() {
     let _late = worker(names[1]).await;
     // Announcements keep their order, so those of the workers would arrive before this one.
     let _control = control_actor(900).await;
+    let control = ActorName::new(NodeId(900), 0).to_string();
     for server in [node.server.cell(), peer.get_cell()] {
-        until(|| proxies(&server).contains(&"control-900".to_owned())).await;
+        until(|| proxies(&server).contains(&control)).await;
         assert!(!proxies(&server).iter().any(|proxy| names.contains(&proxy.as_str())));
     }
     assert_eq!(names.map(members_count), [1, 1]);
     drop(session);
     // A proxy that stops unregisters its name.
-    until(|| registry::where_is("control-900").is_none()).await;
+    until(|| registry::where_is(&control).is_none()).await;
     assert!(names.iter().all(|name| registry::where_is(name).is_some()));
     peer.stop(None);
 

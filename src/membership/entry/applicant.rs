@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use aspen_model::{ClusterError, ClusterId, ClusterVersion, Joiner, KvError, Peer};
+use aspen_model::{ClusterError, ClusterId, ClusterVersion, Joiner, Peer};
 
 use super::probe::{Found, Probe, may_apply_to};
 use super::{
@@ -75,11 +75,7 @@ impl Outcome {
         match self {
             Self::Admitted(_) => Decision::Member,
             Self::Decided(decision) | Self::Undecided(decision) => decision,
-            Self::NoCluster => wait(
-                cause,
-                "no member of its cluster answers",
-                "start the other members, with release 0.1.3 or later",
-            ),
+            Self::NoCluster => wait(cause, "no member of its cluster answers", "start the other members"),
             Self::Unknown => wait(
                 cause,
                 "the members that answer do not know its key, so it keeps its files",
@@ -313,12 +309,6 @@ impl Applicant {
             Some(Answer::Failed(ClusterError::JoinRefused(refusal))) => {
                 cx.act(Action::RenewSecret);
                 round.outcome = undecided(&refusal.to_string(), "wait for the next attempt");
-            }
-            Some(Answer::Failed(ClusterError::Kv(KvError::LeaderVersion { .. }))) => {
-                return Some(undecided(
-                    "the leader runs an older release",
-                    "make an upgraded member the leader, with `aspen member transfer-leader`",
-                ));
             }
             _ => {
                 round.outcome =

@@ -22,9 +22,6 @@ pub enum JoinError {
     /// failed.
     #[error("{0}")]
     NotYet(String),
-    /// The cluster runs a release that this build cannot join.
-    #[error("{0}")]
-    Legacy(String),
 }
 
 /// Why the process gives up joining or rejoining its cluster, and exits.

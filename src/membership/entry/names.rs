@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use aspen_model::{ClusterError, ClusterId, ClusterVersion, KvError, Member, NodeId, PublicKey, Role};
+use aspen_model::{ClusterError, ClusterId, KvError, Member, NodeId, PublicKey, Role};
 
 use super::facts::{Directory, Keys, Settings};
 use crate::bootstrap::by_name::{Affiliation, Reached};
@@ -37,10 +37,6 @@ pub enum NameRefusal {
         "an operator has removed the key {0}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
     )]
     Barred(PublicKey),
-    /// The caller would replace a member, but the leader runs an older release. That leader would make the
-    /// caller a voter while the replaced member is still a voter too.
-    #[error("the leader runs an older release, so only it can replace a member")]
-    OlderLeader,
     /// The caller's host name belongs to a member that still runs.
     #[error(
         "{0} is the name of node {1}, which has responded within the last seconds. If that node still runs, stop it, or give the new one its own name"
@@ -111,12 +107,7 @@ pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -
     }
     let has_name =
         |it: &&Member| it.public_key.is_some_and(|key| key != claim.key && claim.holders.contains(&key));
-    let is_older =
-        |it: &Member| it.supports_version.is_some_and(|supports| supports < ClusterVersion::FOURTH);
     for old in members.iter().filter(has_name) {
-        if members.iter().any(|it| it.role == Role::Leader && is_older(it)) {
-            return Err(NameRefusal::OlderLeader);
-        }
         let responds = old.role == Role::Leader
             || old.node_id == own_id
             || old.last_heard_ms.is_some_and(|ago_ms| ago_ms < UNRESPONSIVE_AFTER_MS);

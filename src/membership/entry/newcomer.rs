@@ -168,11 +168,9 @@ impl Newcomer {
                 cx.log(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 return end(cx, Action::Start(Some(ticket)));
             }
-            // These errors are final: joining through `initial_cluster`, or by the machine's key, would fail
+            // This refusal is final: joining through `initial_cluster`, or by the machine's key, would fail
             // too.
-            Err(
-                source @ (JoinError::Legacy(_) | JoinError::Refused { refusal: JoinRefusal::TooOld { .. } }),
-            ) => {
+            Err(source @ JoinError::Refused { refusal: JoinRefusal::TooOld { .. } }) => {
                 return end(cx, Action::Fail(Failure::Refused { cluster_id, source }));
             }
             Err(source @ JoinError::Refused { .. }) => Failure::Refused { cluster_id, source },

@@ -8,7 +8,7 @@ use aspen_model::{ClusterId, NodeId, Revision, Severity};
 use aspen_store::metadata::proofs::Exclusion;
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
-use super::participation::{Objection, Own, Participation};
+use super::participation::{Own, Participation};
 use super::testimony::{Introduction, Prospect, Stage};
 
 /// The finding code, as `aspen doctor` shows it, for a node whose data directory was rolled back.
@@ -89,15 +89,9 @@ impl Participation {
                 "it may hold committed writes that its cluster lacks, and `aspen status` on it says what to do"
                     .to_owned()
             }
-            (None, Some((Objection::Copy(by), _))) => {
+            (None, Some((by, _))) => {
                 format!(
                     "node {by} still hears another process of node {own}, so this one runs on a copy. Stop one of the two"
-                )
-            }
-            (None, Some((Objection::Refused(by), _))) => {
-                format!(
-                    "{}, as node {by} reports. Unless it gets a new ID by itself, that node's log says what to do",
-                    rolled_back(own)
                 )
             }
             (None, None) => return None,

@@ -127,9 +127,6 @@ pub enum Event<'a> {
     Met(&'a Meeting<'a>),
     /// The node with this key and ID has answered that it is in a different cluster than this node.
     Foreign(PublicKey, NodeId, ClusterId),
-    /// A member that runs a release before 0.1.4 has refused this node as rolled back. Such a member compares
-    /// no histories, so its refusal is no proof.
-    Refused(NodeId),
     /// Another node's process reports its durable position.
     Told {
         /// The public key of the reporting node.
@@ -182,18 +179,6 @@ pub(super) struct Witnessed {
     differed_at: Option<Instant>,
 }
 
-/// Why a member refuses this process on suspicion, without a proof of a rollback. An objection expires unless
-/// the member repeats it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Objection {
-    /// The member with this ID still hears from an earlier process of this node, so this process may run on a
-    /// copied data directory.
-    Copy(NodeId),
-    /// The member with this ID runs a release before 0.1.4. It has refused this node as rolled back without
-    /// comparing their logs.
-    Refused(NodeId),
-}
-
 /// The state machine that decides whether this node votes and serves, and which peers it accepts.
 #[derive(Debug)]
 pub struct Participation {
@@ -206,7 +191,9 @@ pub struct Participation {
     awaited: Option<BTreeSet<NodeId>>,
     has_caught_up: bool,
     deferring_since: Option<Instant>,
-    pub(super) objection: Option<(Objection, Instant)>,
+    /// The member that still hears from an earlier process of this node, and when it said so. This process
+    /// may then run on a copied data directory. The objection expires unless the member repeats it.
+    pub(super) objection: Option<(NodeId, Instant)>,
     proofs: Proofs,
     /// Whether this node, which was excluded as diverged, may take part again after its next start. Set once
     /// a leader has shown that it has all of this node's log entries.
@@ -266,7 +253,6 @@ impl Participation {
             Event::Foreign(key, node_id, cluster_id) => {
                 self.foreign.insert(key, (node_id, cluster_id, own.now));
             }
-            Event::Refused(by) => self.objection = Some((Objection::Refused(by), own.now)),
             Event::Told { reached, .. } if !self.may_learn(own, &self.proofs.known) => {
                 last.push(Action::Remind(reached));
             }
@@ -302,7 +288,7 @@ impl Participation {
     /// directory. The suspicion arises when a member still hears from an earlier process with this node's ID.
     /// It proves no loss of data.
     pub fn is_taken_for_copy(&self) -> bool {
-        self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
+        self.proofs.exclusion.is_none() && self.objection.is_some()
     }
 
     /// Lets a diverged node take part again after its next start, unless its data directory is proven to be

@@ -26,7 +26,7 @@ pub struct Introduction {
     /// node's process.
     pub boots: Vec<u64>,
     /// The node's report on how far its log goes, and whether it votes and serves. Absent if the node has no
-    /// log, or runs a release before 0.1.4.
+    /// log.
     pub testimony: Option<Testimony>,
 }
 

@@ -35,8 +35,6 @@ impl From<&MemberReport> for Report {
             disk: report.disk,
             refuses_data: report.findings().iter().any(|finding| finding.code == NO_DISK_SPACE),
         };
-        // A member that runs an older release does not report what its settings declare, so an empty
-        // `Declaration` is used for it.
         Self { declaration: vitals.and_then(|it| it.declaration.clone()).unwrap_or_default(), condition }
     }
 }

@@ -329,6 +329,24 @@ fn one_of_two_answering_voters_is_not_removed() {
 }
 
 #[test]
+fn a_machine_whose_build_is_too_old_waits_whatever_its_cause() {
+    let joiner =
+        Joiner { public_key: key(3), incarnation: 2, wants_vote: true, supports: ClusterVersion::FIFTH };
+    let held = Held { owner: Some((id(3), 1)), committed: None };
+    let view = declared(3, 3).silent(3);
+    assert!(joiner.supports >= view.version, "the cluster's version alone would admit it");
+    for cause in [Cause::Empty, Cause::Corrupt, Cause::RolledBack, Cause::NoLeader] {
+        let application = Application { joiner, cause, held, refused_boot: None, forbids_healing: false };
+        let call = ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position: None };
+        let verdict = verdict(&view, &call, &Dossier::default());
+        assert!(
+            matches!(&verdict, Verdict::Wait(it) if it.message.contains("0.1.7 or earlier")),
+            "{verdict:?}"
+        );
+    }
+}
+
+#[test]
 fn an_interrupted_release_is_recorded_again_only_after_it_has_run_out() {
     let view = cluster(2, 3).with(3, |it| {
         it.admitted = None;

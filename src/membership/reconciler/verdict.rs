@@ -10,10 +10,11 @@
 //! - A machine with data is admitted only if this cluster's history has admitted its key or its ID before.
 //! - A member is not replaced while another process answers under its ID. If the asking machine has data, it
 //!   is told that it is a copy.
+//! - A machine whose build is too old for the members waits, and nothing is decided about its data.
 //! - A key that an operator has removed returns only with a join ticket and an empty data directory.
 
 use aspen_model::status::Finding;
-use aspen_model::{Admitted, JoinRefusal, NodeId, Severity};
+use aspen_model::{Admitted, ClusterVersion, JoinRefusal, NodeId, Severity};
 use aspen_store::mvcc::machine::Machine;
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
@@ -21,6 +22,7 @@ use aspen_store::testing::planted::{self, Bug};
 use super::step::{HEALINGS_KEPT_COUNT, Step, Why};
 use super::view::{Contact, Seen, View};
 use crate::application::{Application, ApplyCall, Cause, Decision, RETURNS_WITHIN_MS, returns_to_vote};
+use crate::too_old;
 
 /// The period over which a machine's replacements of its node ID (healings) are counted, to slow down a
 /// machine that heals repeatedly.
@@ -110,6 +112,11 @@ fn decide(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         let message = format!("the machine of {who} needs a new ID, because {cause}, but {reason}");
         Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action).about(about))
     };
+    if joiner.supports < ClusterVersion::REQUIRED_OF_PEERS {
+        let message = format!("the machine of {who} {}", too_old::REASON);
+        let finding = Finding::new(Severity::Warning, "membership_waits", message, too_old::ACTION);
+        return Verdict::Wait(finding.about(about));
+    }
     if let Some(verdict) = judge_data(of_key, &call.application, dossier, &who, about) {
         return verdict;
     }

@@ -293,7 +293,7 @@ impl Watch {
                     && own.past_members.contains(&recovery.key),
                 // Besides the poll, this node must have run for at least `ask`. If `recover` ran on a copy of
                 // a node, the original needs that time to connect. The poll alone may miss the original,
-                // because a node on an earlier release does not answer polls.
+                // because a poll can fail at once.
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);

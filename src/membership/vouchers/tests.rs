@@ -74,17 +74,13 @@ fn the_newest_vouchers_are_kept_and_fit_into_one_message() {
 }
 
 #[test]
-fn only_connected_members_that_can_sign_and_have_not_signed_are_asked() {
+fn only_connected_members_that_have_not_signed_are_asked() {
     let mut collection = Collection::default();
     let forged = Voucher { signature: Vec::new(), ..voucher(4, 10, &[1]) };
     collection.add(vec![voucher(2, 10, &[1]), voucher(3, 9, &[1]), forged], Some(*CLUSTER), verify);
     assert_eq!(collection.kept(), [voucher(2, 10, &[1]), voucher(3, 9, &[1])]);
-    let connected = |node_id: NodeId, _| match node_id.0 {
-        5 => None,
-        6 => Some(ClusterVersion(3)),
-        _ => Some(ClusterVersion::FOURTH),
-    };
-    assert_eq!(collection.due(&members(10, &[2, 3, 4, 5, 6]), connected), [NodeId(3), NodeId(4)]);
+    let is_connected = |member| member != key(5);
+    assert_eq!(collection.due(&members(10, &[2, 3, 4, 5]), is_connected), [NodeId(3), NodeId(4)]);
 }
 
 /// Node 1, which is alone as of an index, and whose state has these former members.

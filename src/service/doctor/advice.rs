@@ -2,6 +2,7 @@
 //! advice depends on whether the cluster was formed from a list of members or with join tickets. It must
 //! never contradict the leader's reconciler, which changes the membership automatically.
 
+use aspen_membership::too_old;
 use aspen_model::Declaration;
 
 use super::topology::{Node, Occupant, Topology};
@@ -67,6 +68,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
         // Never advise removing this member. A cloned machine has the node ID of its original, so the removal
         // could hit whichever of the two is healthy.
         (Some(Occupant::Conflicting), _) => return CONFLICT_ACTION.to_owned(),
+        (Some(Occupant::TooOld), _) => return too_old::ACTION.to_owned(),
         (Some(Occupant::OtherKey), None) => {
             "if that is its machine, join it again with an empty data directory and a ticket from `aspen ticket new`"
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+use aspen_membership::too_old;
 use aspen_model::duration::human_ms;
 use aspen_model::status::{Finding, MemberReport};
 use aspen_model::{DiskState, NodeId, NodeState, Severity};
@@ -102,6 +103,8 @@ fn availability(own: &str, topology: &Topology<'_>) -> Option<Finding> {
         );
         let action = if topology.has_running_quorum() {
             "resolve the other findings. Enough voters are running, so the cluster will then serve again"
+        } else if topology.voters().any(|voter| voter.occupant == Some(Occupant::TooOld)) {
+            too_old::ACTION
         } else {
             "start the voters that are down. If they are running, run `aspen doctor` on one of them, because this node may be cut off or removed. If a majority is permanently lost, see `aspen-node recover --help`"
         };
@@ -152,6 +155,7 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
                 Some(Occupant::OtherKey) => {
                     "a node with another key answers at its address, as after the loss of its data"
                 }
+                Some(Occupant::TooOld) => &format!("it {}", too_old::REASON),
                 _ => node.reason.unwrap_or("it was added just now"),
             };
             (
@@ -185,7 +189,7 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
 }
 
 fn relays(topology: &Topology<'_>, setups: &BTreeMap<NodeId, Setup>) -> Vec<Finding> {
-    let action = "set serve_relay on another member that all voters can reach, and leave its iroh_relay unset or at its own relay; or set iroh_relay on all members to a relay at none of their sites; or open UDP between the voters. Members of older versions use only one relay";
+    let action = "set serve_relay on another member that all voters can reach, and leave its iroh_relay unset or at its own relay; or set iroh_relay on all members to a relay at none of their sites; or open UDP between the voters";
     let servers = topology.nodes.iter().map(Node::id);
     let servers = servers.filter(|id| topology.fails_by_relay(Outage { node: Some(*id), relay: None }));
     let of_members = servers.map(|id| {

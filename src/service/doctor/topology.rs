@@ -46,6 +46,8 @@ pub enum Occupant {
     /// The member's process is running, but conflicts with this node: their log histories differ, or a clone
     /// of one of the two nodes is running too.
     Conflicting,
+    /// The member's process is running, but its release is too old to be in a cluster with this one.
+    TooOld,
 }
 
 /// A member, with the report that it sent to this node or the reason why there is none.

@@ -74,6 +74,16 @@ fn a_member_that_is_down_holds_the_version() {
 }
 
 #[test]
+fn a_lost_member_with_an_old_build_holds_the_version_only_until_it_is_removed() {
+    let mut upgrade = upgraded(0);
+    let lost = &mut upgrade.members[2];
+    (lost.supports, lost.terms, lost.answers) = (OLD, None, false);
+    assert_held(&upgrade, "node 3 is not upgraded yet");
+    upgrade.members.pop();
+    assert_eq!(upgrade.finalized(), Ok(NEW));
+}
+
+#[test]
 fn a_pin_stops_the_timer_and_holds_while_its_machine_heals() {
     let mut upgrade = upgraded(WINDOW_MS);
     terms(&mut upgrade, 3).version_max = Some(OLD);

@@ -30,8 +30,9 @@ use super::bootstrap::apply;
 use super::bootstrap::by_name::server::{self as by_name, NameServer};
 use super::bootstrap::join::JoinServer;
 use super::bootstrap::static_cluster::StaticBootstrap;
-use super::connection::control::{ControlConnection, ControlProtocol};
+use super::connection::control::ControlConnection;
 use super::connection::dialer::{Dialer, SLOW_CONNECT_TIMEOUT, STOPPED};
+use super::connection::hello::Hellos;
 use super::connection::keep_alive;
 use super::connection::rate_limit::{Entry, RateLimit, source_of};
 use super::discovery::announce::Announcer;
@@ -190,10 +191,8 @@ impl Server {
                 }
             }
             Handler::Control => {
-                if let Some(protocol) = ControlProtocol::of(connection.alpn())
-                    && let Some(connection) = self.admit_node(connection, source, slot, began).await
-                {
-                    ControlConnection::pass_on(&endpoint.book, connection, protocol, &handlers.control);
+                if let Some(connection) = self.admit_node(connection, source, slot, began).await {
+                    ControlConnection::pass_on(&endpoint.book, connection, &handlers.control);
                 }
             }
             Handler::Tunnel => self.serve_client(&connection, source, slot, handlers.tunnels.as_ref()).await,
@@ -397,8 +396,7 @@ impl Server {
     }
 
     async fn answer_hello(&self, connection: &Connection, began: Instant) -> Result<bool, StreamError> {
-        let HelloMessage::Hello(WithChannels { inner, tx, .. }) =
-            self.dialer.hellos.read_hello(connection).await?;
+        let HelloMessage::Hello(WithChannels { inner, tx, .. }) = Hellos::read_hello(connection).await?;
         let claimed = inner.node_id;
         let answer = self.dialer.hellos.receive_hello(connection, inner, began).await;
         if let Err(refusal) = &answer

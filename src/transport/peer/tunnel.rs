@@ -59,6 +59,5 @@ pub(crate) struct Report {
     /// changed.
     pub(crate) cluster: Option<(ClusterId, Vec<Peer>)>,
     /// The address under which the node sees the client, unless the connection is relayed.
-    #[serde(deserialize_with = "crate::wire::messages::or_empty")]
     pub(crate) observed: Option<SocketAddr>,
 }

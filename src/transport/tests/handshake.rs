@@ -124,10 +124,9 @@ async fn a_hello_that_is_wrong_is_refused_with_the_reason() {
     let mut wrong_cluster = right.clone();
     wrong_cluster.cluster_id = Some(theirs);
     let mut too_old = right.clone();
-    too_old.process.supports = ClusterVersion(0);
-    let version = ClusterVersion::FIRST;
+    too_old.process.supports = ClusterVersion::FIFTH;
     let refusals = [
-        (too_old, Refusal::TooOld { node_id: NodeId(2), version, supports: ClusterVersion(0) }),
+        (too_old, Refusal::Apart(LinkError::TooOld(NodeId(2)).to_string())),
         (wrong_target, Refusal::NotMe { own: NodeId(1), asked: NodeId(3) }),
         (wrong_id, Refusal::NotYou { known: NodeId(2), claimed: NodeId(4) }),
         (wrong_cluster, Refusal::OtherCluster { own, theirs }),
@@ -152,25 +151,21 @@ async fn a_hello_that_is_wrong_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_rolled_back_directory_is_refused_in_the_words_of_its_release_and_the_proof_is_stored() {
+async fn a_rolled_back_directory_is_refused_and_the_proof_is_stored() {
     let node = TestNode::start(1).await;
     node.belongs_to(ClusterId::random());
     let caller = Caller::known_to(&node).await;
-    let says = async |boot, supports| {
+    let says = async |boot| {
         let hello = caller.hello_to(&node);
-        let hello = Hello { process: Process { starts: 3, boot, supports, ..hello.process }, ..hello };
+        let hello = Hello { process: Process { starts: 3, boot, ..hello.process }, ..hello };
         say(&caller.connect(&node).await, hello).await.unwrap()
     };
-    says(1, ClusterVersion::FOURTH).await.unwrap();
-    assert_eq!(
-        says(2, ClusterVersion::FOURTH).await.unwrap_err(),
-        Refusal::RolledBack { node_id: NodeId(2) }
-    );
+    says(1).await.unwrap();
+    let refusal = says(2).await.unwrap_err();
+    assert!(matches!(&refusal, Refusal::Apart(text) if text.contains("node 2 was rolled back")), "{refusal}");
     eventually("the proof is stored", async || node.metadata.proofs().known.iter().map(|it| it.boot).eq([2]))
         .await;
-    let refusal = says(2, ClusterVersion::FIFTH).await.unwrap_err();
-    assert!(matches!(&refusal, Refusal::Apart(text) if text.contains("node 2 was rolled back")), "{refusal}");
-    says(1, ClusterVersion::FOURTH).await.unwrap();
+    says(1).await.unwrap();
 }
 
 #[tokio::test]

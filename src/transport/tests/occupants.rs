@@ -1,14 +1,18 @@
 //! What a failed dial shows about the process at a node's address.
 
-use aspen_model::Peer;
+use aspen_model::{ClusterVersion, Peer};
+use aspen_raft::peers::Peers;
 use aspen_service::doctor::Occupant;
+use aspen_store::metadata::rollback::Process;
 use iroh::endpoint::VarInt;
+use irpc::WithChannels;
 
-use super::support::{Caller, Identity, TestNode, introduce, two_nodes};
+use super::support::{Caller, Identity, TestNode, closed, introduce, process, two_nodes};
 use crate::LinkTimeouts;
 use crate::peer::bootstrap::join::BUSY;
 use crate::peer::connection::links::ConnectionClass;
-use crate::wire::messages::accepted_alpns;
+use crate::peer::discovery::peers::KnownPeers;
+use crate::wire::messages::{HelloMessage, HelloProtocol, Refusal, Welcome, accepted_alpns};
 use crate::wire::phrases::WAITS;
 
 async fn assert_finds(node: &TestNode, peer: &Peer, occupant: Occupant) {
@@ -18,8 +22,10 @@ async fn assert_finds(node: &TestNode, peer: &Peer, occupant: Occupant) {
 }
 
 #[tokio::test]
-async fn machine_without_an_id_is_recognized_by_its_close_reason_or_by_its_tls_alert() {
-    for alpns in [accepted_alpns(), vec![b"another protocol".to_vec()]] {
+async fn close_reason_shows_a_machine_without_an_id_and_tls_alert_a_release_with_other_protocols() {
+    for (alpns, occupant) in
+        [(accepted_alpns(), Occupant::Waiting), (vec![b"aspen/raft/1".to_vec()], Occupant::TooOld)]
+    {
         let node = TestNode::start(1).await;
         let machine = Caller::start(Identity::of(2)).await;
         let peer = machine.peer();
@@ -31,8 +37,37 @@ async fn machine_without_an_id_is_recognized_by_its_close_reason_or_by_its_tls_a
                 }
             }
         });
-        assert_finds(&node, &peer, Occupant::Waiting).await;
+        assert_finds(&node, &peer, occupant).await;
         serving.abort();
+    }
+}
+
+#[tokio::test]
+async fn answer_of_a_release_that_is_too_old_is_refused_and_never_counts_against_this_node() {
+    for is_welcome in [true, false] {
+        let node = TestNode::start(1).await;
+        let old = Caller::known_to(&node).await;
+        let answer = async {
+            let connection = old.endpoint.accept().await.unwrap().await.unwrap();
+            let hello = irpc_iroh::read_request::<HelloProtocol>(&connection).await.unwrap().unwrap();
+            let HelloMessage::Hello(WithChannels { inner, tx, .. }) = hello;
+            let welcome = Welcome {
+                node_id: inner.target,
+                cluster_id: None,
+                info: old.peer().info,
+                process: Process { supports: ClusterVersion::FIFTH, ..process() },
+                boots: Vec::new(),
+                testimony: None,
+            };
+            let refusal = Refusal::RolledBack { node_id: inner.node_id };
+            tx.send(if is_welcome { Ok(welcome) } else { Err(refusal) }).await.unwrap();
+            closed(&connection).await.1
+        };
+        let peer = old.peer();
+        let (reason, ()) = tokio::join!(answer, assert_finds(&node, &peer, Occupant::TooOld));
+        assert!(reason.contains("node 2 runs release 0.1.7 or earlier"), "{reason}");
+        let peers = KnownPeers::new(node.transport.clone());
+        assert_eq!((peers.refusal(), peers.isolation_cause()), (None, Some(reason)));
     }
 }
 

@@ -14,8 +14,8 @@ use crate::network::endpoint::quic::WIRE_UNKNOWN_STREAMS_MAX_COUNT;
 use crate::peer::bootstrap::join::{JOIN_RUNNING_MAX_COUNT, JoinProtocol, JoinRequest};
 use crate::ticket::join::JoinSecret;
 use crate::wire::messages::{
-    ALPN_ACTOR, ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_SNAPSHOT, AppendStream, ForwardStream, Forwarded,
-    InstallSnapshot, REFUSED, RaftRpcProtocol, SnapshotRpcProtocol,
+    ALPN_ACTOR, ALPN_JOIN, ALPN_RAFT, ALPN_SNAPSHOT, AppendStream, ForwardStream, Forwarded, InstallSnapshot,
+    OfferSnapshot, REFUSED, RaftRpcProtocol, SnapshotRpcProtocol,
 };
 
 /// Sends bytes and leaves the stream open in both directions.
@@ -59,7 +59,7 @@ async fn half_a_message_of_a_member_is_given_up_and_nothing_beside_it_suffers() 
         meta: SnapshotMeta::default(),
         len: 1 << 20,
     };
-    let header = framed(&SnapshotRpcProtocol::Install(header));
+    let header = framed(&SnapshotRpcProtocol::Offer(OfferSnapshot { header, checksum: 0 }));
     let snapshots = caller.connect_for(&node, ALPN_SNAPSHOT).await;
     say(&snapshots, caller.hello_to(&node)).await.unwrap().unwrap();
     open.push(("the head of a snapshot", begin(&snapshots, &half(&header)).await));
@@ -80,7 +80,7 @@ async fn a_caller_that_begins_its_hello_and_is_silent_is_closed_on_every_protoco
     let node = TestNode::start(1).await;
     let caller = Caller::known_to(&node).await;
     node.transport.book().set_members(members([&caller.peer()]));
-    let silent = [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_ACTOR, ALPN_AGENT].map(|alpn| async {
+    let silent = [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_ACTOR].map(|alpn| async {
         let connection = caller.connect_for(&node, alpn).await;
         let _half = send_half(&connection, &[200, 1, 2, 3]).await;
         assert_eq!(closed(&connection).await.0, u64::from(REFUSED));

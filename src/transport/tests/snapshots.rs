@@ -1,5 +1,4 @@
-//! Snapshots that still grow or whose transfer is cut, and peers of earlier releases, which know fewer
-//! offers.
+//! Snapshots that still grow or whose transfer is cut.
 
 use aspen_model::{NodeId, RangeRequest, Request};
 use aspen_store::copies::snapshot::SnapshotData;
@@ -8,7 +7,6 @@ use aspen_store::types::{Entry, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use iroh::endpoint::Connection;
-use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::alias::SnapshotOf;
 use openraft::entry::RaftEntry;
@@ -200,48 +198,6 @@ async fn growing_snapshot_is_verified_as_it_arrives_continues_after_a_cut_and_ne
     chunks.send(Bytes::new()).await.unwrap();
     assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Ok(_))));
     assert_installed(&node);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_of_a_leader_that_makes_no_offer_is_installed() {
-    let (snapshot, bytes) = snapshot_of(&TestNode::start(2).await).await;
-    let node = TestNode::start(1).await;
-    let caller = Caller::known_to(&node).await;
-    let connection = connect(&caller, &node).await;
-    let opened = call(Callee::Connected(&connection), PATIENCE, |client| async move {
-        client.client_streaming::<_, Bytes, _>(header(&snapshot), 1).await
-    });
-    let (chunks, installed) = opened.await.unwrap();
-    chunks.send(bytes).await.unwrap();
-    drop(chunks);
-    tokio::time::timeout(PATIENCE, installed).await.unwrap().unwrap().unwrap();
-    assert_installed(&node);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_that_drops_the_offer_gets_all_of_the_snapshot() {
-    let follower = Follower::start_patient().await;
-    let (snapshot, bytes) = snapshot_of(&follower.node).await;
-    let receive = async {
-        let connection = follower.welcome().await;
-        let request =
-            async || irpc_iroh::read_request::<SnapshotRpcProtocol>(&connection).await.unwrap().unwrap();
-        assert!(matches!(request().await, SnapshotRpcMessage::Offer(_)));
-        let SnapshotRpcMessage::Install(WithChannels { tx, mut rx, .. }) = request().await else {
-            panic!("it offers again")
-        };
-        let mut received = Vec::new();
-        while let Some(chunk) = rx.recv().await.unwrap() {
-            received.extend(chunk);
-        }
-        tx.send(Ok(vote())).await.unwrap();
-        (received, connection.clone())
-    };
-    let sent = send(&follower.node.transport, NodeId(2), vote(), snapshot, std::future::pending());
-    let (sent, (received, _)) =
-        tokio::time::timeout(PATIENCE, futures::future::join(sent, receive)).await.unwrap();
-    assert_eq!(sent.unwrap().vote, vote());
-    assert!(received == bytes);
 }
 
 /// Has a node of a cluster with three voters begin a snapshot, which stays incomplete until the syncs of its

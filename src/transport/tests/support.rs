@@ -421,7 +421,13 @@ impl Caller {
 
 /// A process that has just been started for the first time.
 pub(super) fn process() -> Process {
-    Process { incarnation: 1, starts: 1, boot: 1, ..Process::default() }
+    Process {
+        incarnation: 1,
+        starts: 1,
+        boot: 1,
+        supports: aspen_model::ClusterVersion::NEWEST,
+        ..Process::default()
+    }
 }
 
 /// Says hello on a new connection.

@@ -8,7 +8,7 @@
 //! "aspen/to/"  8a 88      the first two bytes of the dialed node's public key
 //! ```
 //!
-//! Anyone on the path can read it, so it has too few bytes to identify a node. Older releases skip it.
+//! Anyone on the path can read it, so it has too few bytes to identify a node.
 
 use iroh::endpoint::Incoming;
 

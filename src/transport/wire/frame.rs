@@ -56,8 +56,6 @@ pub(crate) enum StreamError {
     Read(#[from] std::io::Error),
     #[error("a message that cannot be decoded: {0}")]
     Malformed(#[from] postcard::Error),
-    #[error("the caller runs release 0.1.0")]
-    Legacy,
     #[error("the peer did not read its answers within {0} ms")]
     NotTaken(u64),
     #[error("sending failed: {0}")]
@@ -77,20 +75,12 @@ pub(crate) async fn read_first_within<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
     max_bytes: u64,
 ) -> Result<T, StreamError> {
-    Ok(postcard::from_bytes(&read_first_bytes(recv, max_bytes).await?)?)
-}
-
-/// Reads the bytes of a stream's first message, at most `max_bytes`, without decoding them.
-pub(crate) async fn read_first_bytes(
-    recv: &mut (impl AsyncRead + Unpin),
-    max_bytes: u64,
-) -> Result<Vec<u8>, StreamError> {
     let read = async {
         let len = recv.read_varint_u64().await?.ok_or(StreamError::Truncated)?;
         check(len, max_bytes)?;
         read_bytes(recv, len).await
     };
-    in_time(read).await
+    Ok(postcard::from_bytes(&in_time(read).await?)?)
 }
 
 /// Waits for the next message without a timeout, and reads its length. Returns `None` if the stream ends

@@ -21,35 +21,21 @@ use serde::{Deserialize, Serialize};
 
 use super::callee_hint::CalleeHint;
 use super::mux::Numbered;
+use super::protocols::PROTOCOLS;
 pub(crate) use super::protocols::{
-    ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY,
-    ALPN_SNAPSHOT, ALPN_VOUCHER,
+    ALPN_ACTOR, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY, ALPN_SNAPSHOT,
+    ALPN_VOUCHER,
 };
-use super::protocols::{PROTOCOLS, Protocol};
 use super::raft::{
     AppendReply, AppendRequest, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 
 /// Returns the ALPNs that a node accepts. The handshake picks the first one that the caller offers too.
 pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
-    let aliases = PROTOCOLS.iter().filter_map(|protocol| protocol.alias);
-    PROTOCOLS.iter().map(|protocol| protocol.name).chain(aliases).map(<[u8]>::to_vec).collect()
+    PROTOCOLS.iter().map(|protocol| protocol.name.to_vec()).collect()
 }
 
-/// Returns the current ALPN of a connection's protocol, even if the connection was negotiated with an older
-/// ALPN of that protocol.
-pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
-    Protocol::named(connection.alpn()).map_or(connection.alpn(), |protocol| protocol.name)
-}
-
-/// Whether the connection was negotiated with its protocol's older ALPN (its alias). That means that the peer
-/// knows only version 1 of the protocol.
-pub(crate) fn uses_alias(connection: &Connection) -> bool {
-    protocol_of(connection) != connection.alpn()
-}
-
-/// Connects with the protocol `alpn`. Also offers that protocol's older ALPN, its alias, for a peer that
-/// knows only that one.
+/// Connects with the protocol `alpn`.
 ///
 /// An endpoint that lives long enough to see its peers move must dial through its `DialGate` instead.
 pub(crate) async fn connect(
@@ -67,9 +53,8 @@ pub(crate) async fn connect_with(
     alpn: &[u8],
     options: ConnectOptions,
 ) -> Result<Connection, ConnectError> {
-    let alias = Protocol::named(alpn).and_then(|protocol| protocol.alias).map(<[u8]>::to_vec);
     let hint = CalleeHint::of(addr.id.as_bytes()).to_alpn();
-    let options = options.with_additional_alpns(alias.into_iter().chain([hint]).collect());
+    let options = options.with_additional_alpns(vec![hint]);
     Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
 }
 
@@ -125,8 +110,9 @@ pub(crate) struct Welcome {
     pub testimony: Option<Testimony>,
 }
 
-/// Deserializes a field at the end of a message, and returns the field's default if that fails. This lets a
-/// node decode messages from earlier releases, which do not send the field.
+/// Deserializes a field at the end of a message, and returns the field's default if that fails. A heartbeat
+/// may end before its last field. So may the hello of a release that is too old, which must be decoded to be
+/// refused with the reason.
 #[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
 pub(crate) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
@@ -155,16 +141,16 @@ pub(crate) enum Refusal {
         "node {node_id} has a different data directory than the cluster recorded: its votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), move its data directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     OtherIncarnation { node_id: NodeId },
-    #[error(
-        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. Its later votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), move its data directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
-    )]
+    /// Only releases before 0.1.4 send this, so it shows that the sender is too old. It keeps the numbers of
+    /// the later variants.
+    #[error("the data directory of node {node_id} was rolled back")]
     RolledBack { node_id: NodeId },
     #[error(
         "the cluster has version {version}, and the binary of node {node_id} supports versions up to {supports}: it could not apply all log entries. Install the build that the other members run on node {node_id}, and it continues where it stopped"
     )]
     TooOld { node_id: NodeId, version: ClusterVersion, supports: ClusterVersion },
-    /// The histories of the two nodes are incompatible. This is sent only to a node that supports cluster
-    /// version 5.
+    /// The two nodes cannot be in one cluster, for example because their histories conflict. The receiver
+    /// shows the text, and concludes nothing about its own data.
     #[error("{0}")]
     Apart(String),
 }
@@ -187,8 +173,7 @@ pub(crate) enum RaftRpcProtocol {
     #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
     TransferLeader(TransferLeadership),
     /// Forwards one request to the leader, on a stream of its own. This is used for reports on disk status,
-    /// and for reads that the leader serves. A member that runs no control actor (the actor that handles
-    /// changes to the cluster) also uses it to request such changes.
+    /// and for reads that the leader serves.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
     /// Asks for the cluster's membership.
@@ -238,8 +223,8 @@ pub(crate) struct AppendStream;
 pub(crate) struct Append {
     /// Raft's request.
     pub request: AppendRequest,
-    /// Facts about the cluster that only the leader knows, which a heartbeat may carry. Releases up to 0.1.3
-    /// ignore this field. `None` is encoded as no bytes at all.
+    /// Facts about the cluster that only the leader knows, which a heartbeat may carry. `None` is encoded as
+    /// no bytes at all.
     #[serde(deserialize_with = "or_empty", skip_serializing_if = "Option::is_none")]
     pub view: Option<Box<LeaderView>>,
 }
@@ -315,16 +300,15 @@ pub(crate) struct ReportObservedAddress(pub SocketAddr);
 #[rpc_requests(message = SnapshotRpcMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotRpcProtocol {
-    /// Sends a finished snapshot in chunks, from its first byte. The transfer cannot be resumed.
+    /// This is never sent or served. It keeps the numbers of the later variants.
     #[rpc(tx = oneshot::Sender<SnapshotReply>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
-    /// Offers a snapshot, and sends it from the offset that the receiver names. Release 0.1.1 drops this
-    /// stream without an answer.
+    /// Offers a snapshot, and sends it from the offset that the receiver names.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     Offer(OfferSnapshot),
-    /// Offers a snapshot that is still being written. An empty chunk marks its end. A receiver of release
-    /// 0.1.3 drops this stream without an answer. A newer receiver does the same if the announced upper limit
-    /// does not fit on its disk, because it then needs the exact length.
+    /// Offers a snapshot that is still being written. An empty chunk marks its end. The receiver drops this
+    /// stream without an answer if the announced upper limit does not fit on its disk, because it then needs
+    /// the exact length.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     OfferGrowing(OfferGrowing),
 }

@@ -49,17 +49,11 @@ pub(crate) fn names_conflict(text: &str) -> bool {
     [DIVERGED, DIFFERS, COPY].into_iter().any(|phrase| text.contains(phrase))
 }
 
-/// Whether a close reason is `WAITS`. Only its end is compared, because earlier builds begin it with other
-/// words.
-pub(crate) fn says_waiting(reason: &[u8]) -> bool {
-    reason.ends_with(b"waits for a new node ID")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The texts are copied from the sources of earlier builds.
+    /// The texts are copied from the sources of release 0.1.8.
     #[test]
     fn phrases_are_those_that_released_peers_send() {
         assert_eq!(UNKNOWN_KEY_REASON, "the key is neither a member's nor a declared peer's");
@@ -72,8 +66,6 @@ mod tests {
             RECOVERED,
             "its cluster has another ID than the ticket's, because of `aspen-node recover`"
         );
-        assert!(says_waiting(WAITS.as_bytes()));
-        assert!(says_waiting(b"it has lost its data, and waits for a new node ID"));
         for text in [
             "node 3 may hold committed writes that its cluster lacks. `aspen status` on it says what to do",
             "nodes 3 and 1 have committed different writes",

@@ -36,9 +36,6 @@ pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
 pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
 /// The control plane's `ractor_cluster` sessions between members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
-/// The ALPN of the older protocol for management calls, which go to a node's agent. It is used with members
-/// that run no control actor (the actor that handles changes to the cluster).
-pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 
 /// Size limit of a request to join a cluster or to apply for a node ID. Such a request holds a secret and
 /// some addresses.
@@ -51,9 +48,8 @@ pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 /// Size limit of the hello, the first message that a tunnel client sends.
 pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
 
-/// Size limit of a message on `ALPN_RECOVERY`, on which nodes report runs of `aspen-node recover`. Release
-/// 0.1.3 has the smaller limit [`NOTICES_MAX_BYTES`]. A message exceeds that limit only if it reports 16
-/// recoveries.
+/// Size limit of a message on `ALPN_RECOVERY`, on which nodes report runs of `aspen-node recover`. It
+/// leaves space for the sender's introduction.
 pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// One protocol of the peer port.
@@ -61,9 +57,6 @@ pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 pub(crate) struct Protocol {
     /// Its ALPN.
     pub name: &'static [u8],
-    /// The older ALPN that release 0.1.1 uses for this protocol. Release 0.1.0 uses that ALPN too, but with
-    /// incompatible messages, which `legacy.rs` recognizes.
-    pub alias: Option<&'static [u8]>,
     pub callers: Callers,
     /// The largest message that is read from a caller that is not admitted.
     pub unadmitted_max_bytes: u64,
@@ -117,12 +110,10 @@ pub(crate) enum Handler {
     Recovery,
 }
 
-/// All protocols that this node serves. If a caller offers several ALPNs, the handshake prefers any
-/// protocol's name to any alias, and otherwise prefers earlier rows.
-pub(crate) static PROTOCOLS: [Protocol; 10] = [
+/// All protocols that this node serves.
+pub(crate) static PROTOCOLS: [Protocol; 9] = [
     Protocol {
         name: ALPN_RAFT,
-        alias: Some(b"aspen/raft/1"),
         callers: Callers::MembersAndDeclaredPeers,
         unadmitted_max_bytes: 0,
         proof: Proof::KeyAndHello,
@@ -130,7 +121,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_SNAPSHOT,
-        alias: Some(b"aspen/snapshot/1"),
         callers: Callers::MembersAndDeclaredPeers,
         unadmitted_max_bytes: 0,
         proof: Proof::KeyAndHello,
@@ -138,7 +128,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_CLIENT,
-        alias: Some(b"aspen/client/1"),
         callers: Callers::Anyone,
         unadmitted_max_bytes: CLIENT_HELLO_MAX_BYTES,
         proof: Proof::ClientKeyOrTicket,
@@ -146,7 +135,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_JOIN,
-        alias: Some(b"aspen/join/1"),
         callers: Callers::Anyone,
         unadmitted_max_bytes: JOIN_REQUEST_MAX_BYTES,
         proof: Proof::JoinTicket,
@@ -154,7 +142,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_NAME,
-        alias: None,
         callers: Callers::Anyone,
         unadmitted_max_bytes: NAME_REQUEST_MAX_BYTES,
         proof: Proof::ClusterSecret,
@@ -162,7 +149,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_APPLY,
-        alias: None,
         callers: Callers::Anyone,
         unadmitted_max_bytes: JOIN_REQUEST_MAX_BYTES,
         proof: Proof::MachineKey,
@@ -170,7 +156,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_VOUCHER,
-        alias: None,
         callers: Callers::Anyone,
         unadmitted_max_bytes: VOUCHERS_MAX_BYTES,
         proof: Proof::Vouchers,
@@ -178,7 +163,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_RECOVERY,
-        alias: None,
         callers: Callers::Anyone,
         unadmitted_max_bytes: STATEMENT_MAX_BYTES,
         proof: Proof::SignedStatement,
@@ -186,15 +170,6 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
     },
     Protocol {
         name: ALPN_ACTOR,
-        alias: None,
-        callers: Callers::Members,
-        unadmitted_max_bytes: 0,
-        proof: Proof::KeyAndHello,
-        handler: Handler::Control,
-    },
-    Protocol {
-        name: ALPN_AGENT,
-        alias: None,
         callers: Callers::Members,
         unadmitted_max_bytes: 0,
         proof: Proof::KeyAndHello,
@@ -203,15 +178,11 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
 ];
 
 impl Protocol {
-    /// The protocol that has this name or alias.
-    pub(crate) fn named(alpn: &[u8]) -> Option<&'static Self> {
-        PROTOCOLS.iter().find(|protocol| protocol.name == alpn || protocol.alias == Some(alpn))
-    }
-
     /// Returns the protocol of an incoming connection. The handshake accepts only ALPNs in the table. As a
     /// safe fallback, any other ALPN is treated as Raft's protocol, which admits no unknown key.
     pub(crate) fn accepted(alpn: &[u8]) -> &'static Self {
-        Self::named(alpn).or_else(|| Self::named(ALPN_RAFT)).expect("the table has Raft's protocol")
+        let named = |name: &[u8]| PROTOCOLS.iter().find(|protocol| protocol.name == name);
+        named(alpn).or_else(|| named(ALPN_RAFT)).expect("the table has Raft's protocol")
     }
 }
 
@@ -236,11 +207,6 @@ mod tests {
             "aspen/voucher/1 Anyone 32768 Vouchers Vouchers",
             "aspen/recovery/1 Anyone 6400 SignedStatement Recovery",
             "aspen/actor/2 Members 0 KeyAndHello Control",
-            "aspen/agent/1 Members 0 KeyAndHello Control",
-            "aspen/raft/1 MembersAndDeclaredPeers 0 KeyAndHello Rpc",
-            "aspen/snapshot/1 MembersAndDeclaredPeers 0 KeyAndHello Rpc",
-            "aspen/client/1 Anyone 256 ClientKeyOrTicket Tunnel",
-            "aspen/join/1 Anyone 4096 JoinTicket Join",
         ];
         assert_eq!(rows.collect::<Vec<_>>(), expected);
         assert_eq!(Protocol::accepted(b"aspen/other/1").callers, Callers::MembersAndDeclaredPeers);

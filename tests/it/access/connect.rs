@@ -185,7 +185,7 @@ async fn a_client_without_a_complete_hello_is_closed_and_none_of_its_streams_is_
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
     for hello in [&[100, 1, 2][..], &[0xff; 9], &[2, 0xff, 0xff]] {
-        let (_endpoint, connection) = node.dial(SecretKey::generate(), b"aspen/client/1").await;
+        let (_endpoint, connection) = node.dial(SecretKey::generate(), b"aspen/client/2").await;
         let (mut first, mut second) =
             (connection.open_bi().await.unwrap(), connection.open_bi().await.unwrap());
         second.0.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();

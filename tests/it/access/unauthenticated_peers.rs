@@ -21,7 +21,7 @@ use crate::support::{PATIENCE, eventually};
 
 /// All that a node answers.
 const ALPNS: [&[u8]; 5] =
-    [b"aspen/raft/1", b"aspen/snapshot/1", b"aspen/client/1", b"aspen/join/1", b"aspen/agent/1"];
+    [b"aspen/raft/2", b"aspen/snapshot/2", b"aspen/client/2", b"aspen/join/2", b"aspen/actor/2"];
 
 /// Connections in all.
 const CONNECTIONS: usize = 10_000;

@@ -330,7 +330,7 @@ async fn a_removed_members_key_gets_nothing_from_a_node_that_joined_later_and_st
             &new,
             &[&format!("node {old_id}"), "was removed from the cluster: remove it from `peers`"],
         );
-        let (endpoint, connection) = new.dial(key.secret_key().clone(), b"aspen/raft/1").await;
+        let (endpoint, connection) = new.dial(key.secret_key().clone(), b"aspen/raft/2").await;
         let refused = connection.closed().await.to_string();
         assert!(refused.contains("neither a member's nor a declared peer's"), "{refused}");
         endpoint.close().await;

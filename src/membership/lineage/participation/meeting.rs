@@ -11,7 +11,7 @@ use aspen_store::metadata::rollback::Process;
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::LogId;
 
-use super::{Action, Objection, Own, Participation, Witnessed};
+use super::{Action, Own, Participation, Witnessed};
 use crate::lineage::comparison::are_of_two_logs;
 use crate::lineage::evidence::Weight;
 use crate::lineage::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
@@ -216,7 +216,7 @@ impl Participation {
         }
         let Some(response) = &testimony.response else { return };
         if response.hears_predecessor && !self.has_caught_up {
-            self.objection = Some((Objection::Copy(other), own.now));
+            self.objection = Some((other, own.now));
         }
         let vote = own.introduction.process.reached.vote;
         match &response.lead {

@@ -355,8 +355,6 @@ fn a_copy_waits_while_its_original_answers() {
     assert_eq!(node.after(SECOND, Event::Asked), Stage::Disputed);
     assert!(node.machine.is_taken_for_copy());
     assert_eq!(node.after(SECOND * 5, Event::Tick), Stage::Member);
-    node.after(SECOND, Event::Refused(NodeId(3)));
-    assert!(!node.machine.is_taken_for_copy(), "this refusal is a cause to apply");
 }
 
 #[test]

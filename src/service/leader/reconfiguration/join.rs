@@ -3,15 +3,16 @@
 //!
 //! # Invariants
 //!
-//! A join with an unknown ticket is refused without writing a log entry.
+//! A join with an unknown ticket, or of a build that is too old for the members, is refused without writing a
+//! log entry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use aspen_model::reply::Outcome;
 use aspen_model::{
-    Admission, ClusterError, JoinCall, JoinRefusal, KvError, MemberRecord, NodeId, NodeInfo, PublicKey,
-    Reply, Request, SecretHash, TicketId, limits,
+    Admission, ClusterError, ClusterVersion, JoinCall, JoinRefusal, KvError, MemberRecord, NodeId, NodeInfo,
+    PublicKey, Reply, Request, SecretHash, TicketId, limits,
 };
 use aspen_raft::consensus::observe;
 use aspen_raft::forward::ForwardReply;
@@ -63,6 +64,11 @@ impl Admissions {
     /// Redeems a joining node's ticket, and returns the ID that the node is assigned.
     pub(crate) async fn redeem(&self, call: &JoinCall) -> Attempt<NodeId> {
         let JoinCall { hash, joiner, .. } = call;
+        // The state machine cannot make this check, because stored logs have entries that admit older builds.
+        let (version, supports) = (ClusterVersion::REQUIRED_OF_PEERS, joiner.supports);
+        if supports < version {
+            return Attempt::Done(Err(JoinRefusal::TooOld { version, supports }.into()));
+        }
         match self.replica.reader.knows_ticket(hash) {
             Ok(true) => {}
             Ok(false) if !self.has_applied_an_own_entry() => {

@@ -15,7 +15,6 @@ use aspen_model::request::Op;
 use aspen_model::{
     Admission, AuditRecord, ClusterError, ClusterVersion, KvError, NodeId, Noop, Request, limits,
 };
-use aspen_raft::consensus::observe::Route;
 use aspen_store::mvcc::encoding::encode_request;
 use tokio::time::{Instant, sleep};
 
@@ -92,18 +91,6 @@ pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> 
     }
     let views = replica.reports.views(Duration::ZERO).await.into_iter();
     views.filter_map(|view| Some((view.node_id, Report::from(view.report.as_ref()?)))).collect()
-}
-
-/// Refuses a request to finalize the upgrade if the leader runs an older build, because that build may not
-/// understand the request.
-pub(crate) fn ensure_leader_can_finalize(replica: &Replica) -> Result<(), ClusterError> {
-    let upgrade = Upgrade::of(replica)?;
-    match replica.route() {
-        Route::Remote(leader) if upgrade.outdated().iter().any(|(node_id, _)| *node_id == leader) => {
-            Err(upgrade.refusal())
-        }
-        _ => Ok(()),
-    }
 }
 
 async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) -> Result<(), ClusterError> {

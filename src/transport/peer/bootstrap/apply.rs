@@ -26,7 +26,7 @@ use crate::peer::handlers::Handlers;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{next_len, read_first_within, read_rest, write_message};
-use crate::wire::messages::{self, ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
+use crate::wire::messages::{ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
 
 /// Size limit of an answer to an application. The largest answer lists sixteen members with their addresses
 /// and relays.
@@ -54,12 +54,11 @@ pub struct ApplyRequest {
     /// The secret of the machine's join ticket, if it has one.
     pub ticket: Option<JoinSecret>,
     /// How far the machine's log reaches, with a hash of the log up to there. See [`ApplyCall::position`].
-    #[serde(deserialize_with = "messages::or_empty")]
     pub position: Option<Position>,
 }
 
 /// Sends `request` to `node` on a new connection, and returns the answer. Returns `None` if the node does not
-/// answer, or if its release lacks this protocol.
+/// answer.
 pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> BoxFuture<'a, Option<Answer>> {
     // A node behind NAT may be listed with neither an address nor a relay. So if `node` has no relay, try to
     // reach it through this node's relay.

@@ -30,11 +30,11 @@ use crate::network::cause;
 use crate::network::endpoint::NodeEndpoint;
 use crate::network::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::peer::connection::call::{CallError, Callee, call};
+use crate::peer::connection::errors::LinkError;
 use crate::peer::handlers::Handlers;
-use crate::peer::legacy;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::{endpoint_addr, public_key};
-use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
+use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS, read_first_within};
 use crate::wire::messages::{self, ALPN_JOIN, PEER_ADDRESSES_MAX_COUNT};
 pub(crate) use crate::wire::protocols::JOIN_REQUEST_MAX_BYTES;
 
@@ -86,8 +86,6 @@ pub struct Welcomed {
 /// Why a join request to a member got no answer.
 #[derive(derive_more::From)]
 enum NoAnswer {
-    /// The member runs release 0.1.0, which cannot decode the request.
-    Legacy,
     /// No connection was made.
     Unreached(String),
     #[from]
@@ -133,8 +131,7 @@ impl JoinServer {
         let accepted = tokio::time::timeout(limit, connection.accept_bi()).await;
         let accepted = accepted.map_err(|_| StreamError::TooSlow(WIRE_REQUEST_READ_TIMEOUT_MS))?;
         let (send, mut recv) = accepted.map_err(std::io::Error::from)?;
-        let request: JoinProtocol =
-            legacy::read_opening(&self.endpoint, connection, &mut recv, JOIN_REQUEST_MAX_BYTES).await?;
+        let request: JoinProtocol = read_first_within(&mut recv, JOIN_REQUEST_MAX_BYTES).await?;
         let JoinMessage::Join(WithChannels { inner, tx, .. }) = request.with_remote_channels(recv, send);
         let key = public_key(&connection.remote_id());
         let is_reachable = inner.info.is_some();
@@ -177,8 +174,8 @@ impl JoinServer {
     }
 }
 
-/// Sends the join request to each of `members` in turn, until one accepts it, definitely refuses it, or turns
-/// out to run release 0.1.0. If this node has no ID yet, the request asks for one. Otherwise it asks to add
+/// Sends the join request to each of `members` in turn, until one accepts it or definitely refuses it.
+/// If this node has no ID yet, the request asks for one. Otherwise it asks to add
 /// this node as a member.
 ///
 /// # Errors
@@ -201,16 +198,10 @@ async fn ask_in_turn(
     let mut failure = JoinError::NotYet("the ticket names no other member".to_owned());
     for Peer { node_id, info } in members.iter().filter(|peer| peer.node_id != endpoint.node_id()) {
         let dialed = endpoint.dialable(info);
-        match ask(&endpoint.iroh, &dialed, request.clone(), endpoint.timeouts.connect).await {
+        match ask(&endpoint.iroh, *node_id, &dialed, request.clone(), endpoint.timeouts.connect).await {
             Ok(Ok(welcomed)) => return Ok(welcomed),
             Ok(Err(ClusterError::JoinRefused(refusal))) => return Err(JoinError::Refused { refusal }),
             Ok(Err(error)) => failure = JoinError::NotYet(format!("node {node_id} answers: {error}")),
-            Err(NoAnswer::Legacy) => {
-                return Err(JoinError::Legacy(legacy::cannot_mix(
-                    &format!("node {node_id}"),
-                    "the new node",
-                )));
-            }
             Err(NoAnswer::Unreached(reason)) => {
                 let reason = cause::append(reason, &endpoint.causes_of(info).await);
                 failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
@@ -225,6 +216,7 @@ async fn ask_in_turn(
 
 async fn ask(
     endpoint: &Endpoint,
+    node_id: NodeId,
     member: &NodeInfo,
     request: JoinRequest,
     connect_within: Duration,
@@ -234,15 +226,16 @@ async fn ask(
     let connected = connected.map_err(|_| {
         NoAnswer::Unreached(format!("no connection within {} ms", connect_within.as_millis()))
     })?;
-    let connection = connected.map_err(|error| NoAnswer::Unreached(format!("no connection: {error:#}")))?;
+    let connection = connected.map_err(|error| match LinkError::of(node_id, &error) {
+        too_old @ LinkError::TooOld(_) => NoAnswer::Failed(too_old.to_string()),
+        _ => NoAnswer::Unreached(format!("no connection: {error:#}")),
+    })?;
     let limit = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
     let answer =
         call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
     let answer = match answer.await {
         Ok(answer) => Ok(answer),
         Err(error @ CallError::TimedOut(_)) => Err(error.to_string().into()),
-        // Release 0.1.0 cannot decode the request, and closes the connection.
-        Err(_) if legacy::explains_failure(endpoint, &connection).await => Err(NoAnswer::Legacy),
         Err(error) => {
             Err(connection.close_reason().map_or_else(|| error.to_string(), |why| why.to_string()).into())
         }

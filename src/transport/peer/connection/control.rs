@@ -16,36 +16,12 @@ use super::errors::DialFailure;
 use super::links::ConnectionClass;
 use crate::network::address_book::AddressBook;
 use crate::ticket::node::public_key;
-use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
-
-/// The protocol of a control plane connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ControlProtocol {
-    /// A session of `ractor_cluster`.
-    Actors,
-    /// The older protocol, in which calls go to a node's agent. It is used with a member that runs no control
-    /// actor (the actor that handles changes to the cluster).
-    Legacy,
-}
-
-impl ControlProtocol {
-    /// Returns the control plane protocol that `alpn` names, or `None` for any other ALPN.
-    pub fn of(alpn: &[u8]) -> Option<Self> {
-        match alpn {
-            ALPN_ACTOR => Some(Self::Actors),
-            ALPN_AGENT => Some(Self::Legacy),
-            _ => None,
-        }
-    }
-}
 
 /// An authenticated connection with a member. It is closed when this is dropped.
 #[derive(Debug)]
 pub struct ControlConnection {
     /// The ID of the member at the other end.
     pub peer: NodeId,
-    /// The connection's protocol.
-    pub protocol: ControlProtocol,
     /// The QUIC connection. Its opening hello exchange is already complete.
     pub connection: Connection,
 }
@@ -56,18 +32,11 @@ impl ControlConnection {
     /// # Errors
     ///
     /// A [`DialFailure`] that says why the connection failed.
-    pub fn dial(
-        dialer: &Dialer,
-        peer: NodeId,
-        protocol: ControlProtocol,
-    ) -> BoxFuture<'_, Result<Self, DialFailure>> {
+    pub fn dial(dialer: &Dialer, peer: NodeId) -> BoxFuture<'_, Result<Self, DialFailure>> {
         Box::pin(async move {
-            let class = match protocol {
-                ControlProtocol::Actors => ConnectionClass::Actor,
-                ControlProtocol::Legacy => ConnectionClass::Agent,
-            };
-            let connection = dialer.connection(peer, class).await.map_err(|error| error.to_failure())?;
-            Ok(ControlConnection { peer, protocol, connection })
+            let connection =
+                dialer.connection(peer, ConnectionClass::Actor).await.map_err(|error| error.to_failure())?;
+            Ok(ControlConnection { peer, connection })
         })
     }
 
@@ -76,11 +45,10 @@ impl ControlConnection {
     pub(crate) fn pass_on(
         book: &AddressBook,
         connection: Connection,
-        protocol: ControlProtocol,
         queue: &mpsc::Sender<ControlConnection>,
     ) {
         let Some(peer) = book.admitted(&public_key(&connection.remote_id())) else { return };
-        if queue.try_send(ControlConnection { peer, protocol, connection }).is_err() {
+        if queue.try_send(ControlConnection { peer, connection }).is_err() {
             tracing::debug!(%peer, "a control connection of node {peer} was closed: the queue is full");
         }
     }

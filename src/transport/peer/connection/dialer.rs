@@ -36,9 +36,8 @@ use crate::network::address_book::AddressBook;
 use crate::network::endpoint::NodeEndpoint;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::quic::quic_to_peer;
-use crate::peer::legacy;
 use crate::ticket::node::public_key;
-use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
+use crate::wire::messages::{DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
 use crate::wire::phrases::{REMOVED, UNKNOWN_KEY_REASON};
 
 /// If a dial gets no answer for this long, this node asks the other members for the dialed node's address.
@@ -288,7 +287,6 @@ impl Dialer {
         connection: &Connection,
         target: NodeId,
     ) -> Result<NodeInfo, LinkError> {
-        self.ensure_compatible(connection, target).await?;
         let hello = self.hellos.hello(target).await;
         let own = hello.info.clone();
         let began = Instant::now();
@@ -317,6 +315,17 @@ impl Dialer {
                 });
             }
         };
+        // A refusal as rolled back must not count against this node. Only a release that compares no
+        // histories sends it.
+        let is_too_old = match &answer {
+            Ok(welcome) => welcome.process.supports < ClusterVersion::REQUIRED_OF_PEERS,
+            Err(refusal) => matches!(refusal, Refusal::RolledBack { .. }),
+        };
+        if is_too_old {
+            let error = LinkError::TooOld(target);
+            connection.close(VarInt::from_u32(REFUSED), error.to_string().as_bytes());
+            return Err(error);
+        }
         let checked = match answer {
             Ok(welcome) => self.hellos.receive_welcome(connection, target, welcome, began).await,
             Err(refusal) => Err(refusal),
@@ -348,13 +357,9 @@ impl Dialer {
             {
                 LinkError::Unfit { node_id: target, reason, cause }
             }
-            Refusal::RolledBack { node_id } if node_id == own => {
-                guard.note_refusal(target).await;
-                LinkError::Unfit { node_id: target, reason, cause }
+            Refusal::OtherIncarnation { node_id } | Refusal::TooOld { node_id, .. } => {
+                LinkError::Unfit { node_id, reason, cause }
             }
-            Refusal::OtherIncarnation { node_id }
-            | Refusal::RolledBack { node_id }
-            | Refusal::TooOld { node_id, .. } => LinkError::Unfit { node_id, reason, cause },
             Refusal::Apart(_) => LinkError::Unfit { node_id: target, reason, cause },
             Refusal::OtherCluster { own: theirs, .. } => {
                 guard.note_foreign(key, target, theirs).await;
@@ -369,25 +374,6 @@ impl Dialer {
             }
             _ => self.refused(target, reason, cause),
         }
-    }
-
-    /// Fails if the peer runs release 0.1.0, so that no hello message is sent to it. That release would
-    /// misread the hello. It would then record a wrong incarnation (data directory ID) for this node, or
-    /// advise its operator to remove this node and empty its directory.
-    async fn ensure_compatible(&self, connection: &Connection, target: NodeId) -> Result<(), LinkError> {
-        let key = public_key(&connection.remote_id());
-        if !messages::uses_alias(connection) || lock(&self.links.compatible).contains(&key) {
-            return Ok(());
-        }
-        let is_legacy = legacy::probe(&self.endpoint.iroh, connection).await;
-        if is_legacy.map_err(|error| LinkError::of(target, &error))? {
-            let reason =
-                legacy::cannot_mix(&format!("node {target}"), &format!("node {}", self.endpoint.node_id()));
-            connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());
-            return Err(LinkError::Legacy(reason));
-        }
-        lock(&self.links.compatible).insert(key);
-        Ok(())
     }
 
     /// Returns the `LinkError` for a dial that `target` refused. `is_estranged` means that `target` does not
@@ -423,7 +409,7 @@ impl Dialer {
             let connections = || self.links.connections_of(key);
             let has_chosen_path = !path_given_up && !connections().is_empty();
             tokio::select! {
-                connected = self.endpoint.gate.connect_with(addr, class.alpn(), self.options_for(target)) => {
+                connected = self.endpoint.gate.connect_with(addr, class.alpn(), self.options()) => {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if attempts < DIAL_ATTEMPTS_MAX_COUNT => {}
@@ -439,12 +425,7 @@ impl Dialer {
         }
     }
 
-    fn options_for(&self, target: NodeId) -> ConnectOptions {
-        // Use the endpoint's default QUIC settings for a peer of release 0.1.3 or older. Such a peer relies
-        // on the idle timeout that this node requests: it has no other way to notice that this node has died.
-        if self.version_supported_by(target).is_some_and(|version| version < ClusterVersion::FIFTH) {
-            return ConnectOptions::new();
-        }
+    fn options(&self) -> ConnectOptions {
         ConnectOptions::new()
             .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
@@ -525,12 +506,6 @@ impl Dialer {
     /// Like [`Self::last_error`], but also says what runs at the node's address.
     pub fn last_failure(&self, node_id: NodeId) -> Option<DialFailure> {
         self.links.failures.last(node_id).map(|(error, _)| error.to_failure())
-    }
-
-    /// Returns the newest cluster version that `peer`'s binary supports, as stated in its last hello message.
-    pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
-        let key = self.endpoint.book.lookup(peer)?.info.public_key;
-        Some(self.hellos.guard.get()?.process_of(&key)?.supports)
     }
 
     /// Why a connection has ended, if it has.

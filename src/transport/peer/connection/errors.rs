@@ -10,13 +10,14 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use aspen_membership::lineage::testimony::Stage;
+use aspen_membership::too_old;
 use aspen_model::NodeId;
 use aspen_service::doctor::Occupant;
 use aspen_store::mutex::lock;
 use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
 
 use crate::wire::messages::Refusal;
-use crate::wire::phrases::{names_conflict, says_waiting};
+use crate::wire::phrases::{WAITS, names_conflict};
 
 /// How long a peer must keep rejecting this node as unknown before that is logged. Brief rejections are
 /// normal: a member that was down needs up to a second to learn which nodes have joined meanwhile.
@@ -30,8 +31,7 @@ const UNFIT_FOR: Duration = Duration::from_secs(10);
 /// The TLS alert that occurs if the node that answers does not have the key that was dialed.
 const UNKNOWN_CA: u8 = 48;
 
-/// The TLS alert of a node that accepts none of the offered protocols. An older build sends it while it waits
-/// for a new node ID.
+/// The TLS alert of a node that accepts none of the offered protocols. Releases 0.1.0 and 0.1.1 send it.
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// A failed attempt to reach a node, as other crates see it.
@@ -68,7 +68,7 @@ impl RefusalCause {
         match refusal {
             Refusal::OtherCluster { .. } => Self::OtherCluster,
             Refusal::TooOld { .. } => Self::TooOld,
-            Refusal::Apart(text) | Refusal::NotNoted(text) if names_conflict(text) => Self::Conflict,
+            Refusal::Apart(text) if names_conflict(text) => Self::Conflict,
             _ => Self::Other,
         }
     }
@@ -107,9 +107,9 @@ pub(crate) enum LinkError {
     /// whose log was rolled back or has diverged. The node's findings for `aspen doctor` give the reason.
     #[error("this node takes no part: {0}")]
     Excluded(String, Stage),
-    /// The peer runs a release whose messages this build does not support.
-    #[error("{0}")]
-    Legacy(String),
+    /// The peer's build lacks `ClusterVersion::REQUIRED_OF_PEERS`.
+    #[error("node {0} {reason}: {action}", reason = too_old::REASON, action = too_old::ACTION)]
+    TooOld(NodeId),
     #[error("it first closed the stale connections of this node")]
     Restarted,
     #[error("its machine has a new node ID")]
@@ -146,6 +146,11 @@ impl LinkError {
             {
                 Self::OtherKey(target)
             }
+            Some(ConnectionError::ConnectionClosed(close))
+                if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
+            {
+                Self::TooOld(target)
+            }
             Some(cause) => Self::of_closed(cause),
             None => Self::Connect(format!("{error:#}")),
         }
@@ -153,13 +158,8 @@ impl LinkError {
 
     /// Converts the reason why a new connection has ended without a refusal into a `LinkError`.
     pub(super) fn of_closed(cause: &ConnectionError) -> Self {
-        let is_waiting = match cause {
-            ConnectionError::ApplicationClosed(close) => says_waiting(&close.reason),
-            ConnectionError::ConnectionClosed(close) => {
-                close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL)
-            }
-            _ => false,
-        };
+        let is_waiting =
+            matches!(cause, ConnectionError::ApplicationClosed(close) if *close.reason == *WAITS.as_bytes());
         // Use the text of the underlying QUIC error, because iroh's own errors include their type names if
         // `RUST_BACKTRACE` is set.
         let reason = cause.to_string();
@@ -174,6 +174,7 @@ impl LinkError {
         match self {
             Self::Waiting(_) => Some(Occupant::Waiting),
             Self::OtherKey(_) => Some(Occupant::OtherKey),
+            Self::TooOld(_) => Some(Occupant::TooOld),
             Self::Refused(_, cause) | Self::Unfit { cause, .. } => match cause {
                 RefusalCause::Conflict => Some(Occupant::Conflicting),
                 RefusalCause::TooOld => None,
@@ -186,7 +187,6 @@ impl LinkError {
             Self::Unknown
             | Self::Connect(_)
             | Self::ConnectTimeout(_)
-            | Self::Legacy(_)
             | Self::Restarted
             | Self::Renumbered => None,
         }
@@ -200,7 +200,7 @@ impl LinkError {
 
     /// Whether the node was reached, and one of the two sides refused the connection.
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused(..) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
+        matches!(self, Self::Refused(..) | Self::Rejected { .. } | Self::Unfit { .. } | Self::TooOld(_))
     }
 
     /// Whether the dialed node does not know this node, or has no ID itself. The first is normal for a moment
@@ -219,7 +219,7 @@ impl LinkError {
             | Self::Waiting(_)
             | Self::Renumbered => FailureKind::NotFound,
             Self::OtherKey(_) => FailureKind::OtherKey,
-            Self::Refused(..) | Self::Unfit { .. } | Self::Legacy(_) => FailureKind::Refused,
+            Self::Refused(..) | Self::Unfit { .. } | Self::TooOld(_) => FailureKind::Refused,
             Self::Rejected { .. } => FailureKind::Rejected,
         }
     }
@@ -319,6 +319,14 @@ impl Failures {
             }
             _ => None,
         })
+    }
+
+    /// Returns the error for a peer whose release is too old, if a recent dial has found one.
+    pub(crate) fn too_old_peer(&self) -> Option<String> {
+        let failures = lock(&self.0);
+        let recent = failures.iter().filter(|(_, failure)| failure.last_at.elapsed() < UNFIT_FOR);
+        let too_old = recent.filter(|(_, failure)| matches!(failure.last, LinkError::TooOld(_)));
+        too_old.min_by_key(|(node_id, _)| **node_id).map(|(_, failure)| failure.last.to_string())
     }
 
     pub(crate) fn of(&self, target: NodeId) -> Option<String> {

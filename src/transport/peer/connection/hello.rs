@@ -17,11 +17,11 @@ use iroh::endpoint::Connection;
 use irpc::rpc::RemoteService;
 use tokio::sync::SetOnce;
 
+use super::errors::LinkError;
 use super::links::Links;
 use crate::network::endpoint::NodeEndpoint;
-use crate::peer::legacy::read_opening;
 use crate::ticket::node::public_key;
-use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
+use crate::wire::frame::{StreamError, read_first};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 use crate::wire::phrases::{COPY, DIFFERS, DIVERGED};
 
@@ -79,10 +79,9 @@ impl Hellos {
     }
 
     /// Reads the hello of a node that has connected.
-    pub(crate) async fn read_hello(&self, connection: &Connection) -> Result<HelloMessage, StreamError> {
+    pub(crate) async fn read_hello(connection: &Connection) -> Result<HelloMessage, StreamError> {
         let (send, mut recv) = connection.accept_bi().await.map_err(std::io::Error::from)?;
-        let hello: HelloProtocol =
-            read_opening(&self.endpoint, connection, &mut recv, WIRE_MESSAGE_MAX_BYTES).await?;
+        let hello: HelloProtocol = read_first(&mut recv).await?;
         Ok(hello.with_remote_channels(recv, send))
     }
 
@@ -99,6 +98,11 @@ impl Hellos {
             return Err(Refusal::Unknown);
         }
         let Hello { node_id, target, cluster_id, info, process, boots, testimony } = hello;
+        if process.supports < ClusterVersion::REQUIRED_OF_PEERS {
+            // `Refusal::TooOld` would harm the caller. It would apply for a new ID as if it were rolled back,
+            // and a leader of its own release could then remove it.
+            return Err(Refusal::Apart(LinkError::TooOld(node_id).to_string()));
+        }
         self.endpoint.book.note_running(node_id, &key);
         let guard = self.guard.wait().await;
         let other = Introduction { node_id, cluster_id, process, boots, testimony };
@@ -124,15 +128,10 @@ impl Hellos {
     }
 
     /// Converts `reason`, the rollback guard's reason for refusing the node `other`, into the `Refusal` to
-    /// send to that node. Only variants that the node's release can decode are used.
+    /// send to that node.
     fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
         let own = self.endpoint.node_id();
         let node_id = other.node_id;
-        let supports = other.process.supports;
-        let apart = |text: String| match supports >= ClusterVersion::FIFTH {
-            true => Refusal::Apart(text),
-            false => Refusal::NotNoted(text),
-        };
         match reason {
             Reason::OtherCluster { own, theirs } => Refusal::OtherCluster { own, theirs },
             Reason::OtherId(None) => Refusal::Unknown,
@@ -145,23 +144,20 @@ impl Hellos {
             Reason::TooOld => Refusal::TooOld {
                 node_id,
                 version: self.storage.reader.cluster_version().unwrap_or_default(),
-                supports,
+                supports: other.process.supports,
             },
             Reason::OtherIncarnation => Refusal::OtherIncarnation { node_id },
-            // Send `Refusal::RolledBack` to a node of an earlier release, because only that refusal makes
-            // such a node apply for a new ID.
-            Reason::RolledBack(node_id) if supports < ClusterVersion::FIFTH => {
-                Refusal::RolledBack { node_id }
-            }
-            Reason::RolledBack(node_id) => apart(format!(
+            Reason::RolledBack(node_id) => Refusal::Apart(format!(
                 "{}, so it no longer votes under this ID. `aspen status` on it says what to do",
                 rolled_back(node_id)
             )),
-            Reason::Diverged(node_id) => apart(format!(
+            Reason::Diverged(node_id) => Refusal::Apart(format!(
                 "node {node_id} {DIVERGED} that its cluster lacks. `aspen status` on it says what to do"
             )),
-            Reason::Differs => apart(format!("nodes {own} and {node_id} {DIFFERS}")),
-            Reason::Copy => apart(format!("another process of node {node_id} still runs, so {COPY}")),
+            Reason::Differs => Refusal::Apart(format!("nodes {own} and {node_id} {DIFFERS}")),
+            Reason::Copy => {
+                Refusal::Apart(format!("another process of node {node_id} still runs, so {COPY}"))
+            }
             Reason::Again => Refusal::Restarted,
         }
     }

@@ -14,7 +14,7 @@ use tokio::sync::Mutex as AsyncMutex;
 
 use super::errors::{Failures, LinkError};
 use crate::ticket::node::public_key;
-use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
+use crate::wire::messages::{ALPN_ACTOR, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
 use crate::wire::phrases::{REMOVED, UNKNOWN_KEY_REASON};
 
 /// Minimum pause between two dials of a peer that keeps refusing this node. The peer rate-limits unknown
@@ -35,9 +35,6 @@ pub(crate) enum ConnectionClass {
     Snapshot,
     /// The control plane's `ractor_cluster` session between two nodes.
     Actor,
-    /// Carries management calls over the older protocol, in which they go to a node's agent. It is used with
-    /// a member that runs no control actor (the actor that handles changes to the cluster).
-    Agent,
 }
 
 impl ConnectionClass {
@@ -46,15 +43,14 @@ impl ConnectionClass {
             Self::Data | Self::Control => ALPN_RAFT,
             Self::Snapshot => ALPN_SNAPSHOT,
             Self::Actor => ALPN_ACTOR,
-            Self::Agent => ALPN_AGENT,
         }
     }
 
     /// Whether the cluster cannot work without connections of this class. Only a failed dial of such a class
-    /// marks the peer as unreachable. Dials of the other classes may fail, for example, just because the peer
-    /// runs an older release.
+    /// marks the peer as unreachable. An actor session may be refused just because the peer does not know
+    /// yet that this node is a member.
     pub(super) fn is_vital(self) -> bool {
-        !matches!(self, Self::Actor | Self::Agent)
+        self != Self::Actor
     }
 }
 
@@ -80,9 +76,6 @@ pub(crate) struct Links {
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// For each peer, the addresses of this node that were last sent to that peer.
     announced: Mutex<HashMap<PublicKey, NodeInfo>>,
-    /// The peers that a version probe has found to run release 0.1.1 and not 0.1.0. They are not probed
-    /// again, because a node cannot downgrade from 0.1.1 to 0.1.0.
-    pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
 }
 
 impl Links {
@@ -116,8 +109,8 @@ impl Links {
     }
 
     /// Throttles dials of a peer that refuses this node. If the last dial was less than `REFUSED_DIAL_PAUSE`
-    /// ago, returns its error in two cases: the error is `LinkError::Unfit`, or the peer has been rejecting
-    /// this node for at least `REFUSED_DIAL_PAUSE`. Otherwise lets a new dial begin.
+    /// ago, returns its error in two cases: the error is `LinkError::Unfit` or `LinkError::TooOld`, or the
+    /// peer has been rejecting this node for at least `REFUSED_DIAL_PAUSE`. Otherwise lets a new dial begin.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
@@ -125,7 +118,11 @@ impl Links {
             *dialed_at = if is_early { *dialed_at } else { Instant::now() };
         }
         match self.failures.last(peer) {
-            Some((error @ LinkError::Unfit { .. }, at)) if at.elapsed() < REFUSED_DIAL_PAUSE => Err(error),
+            Some((error @ (LinkError::Unfit { .. } | LinkError::TooOld(_)), at))
+                if at.elapsed() < REFUSED_DIAL_PAUSE =>
+            {
+                Err(error)
+            }
             Some((error, _)) if is_early => Err(error),
             _ => Ok(()),
         }

@@ -33,8 +33,7 @@ use crate::wire::messages::ReportObservedAddress;
 const CHECK_INTERVAL_MS: u64 = 500;
 
 /// Pause before this node tells a member its observed address again, if the member still does not announce
-/// that address. A member on release 0.1.1 ignores these reports, so it may get one at this interval
-/// indefinitely.
+/// that address.
 const REPEAT_INTERVAL_MS: u64 = 5_000;
 
 /// Pause before a member that has refused this node is dialed again.

@@ -142,6 +142,7 @@ impl Peers for KnownPeers {
     }
 
     fn isolation_cause(&self) -> Option<String> {
-        Announcer::new(self.dialer.clone()).what_keeps_it_from_all_others()
+        let too_old = self.dialer.links.failures.too_old_peer();
+        too_old.or_else(|| Announcer::new(self.dialer.clone()).what_keeps_it_from_all_others())
     }
 }

@@ -43,16 +43,14 @@ pub fn collect(dialer: Dialer) -> BoxFuture<'static, ()> {
         let mut collection = Collection::default();
         let mut failures = LogThrottle::default();
         let mut received = metadata.vouchers();
-        let connected = |node_id, key| {
-            dialer.version_supported_by(node_id).filter(|_| !dialer.links.connections_of(key).is_empty())
-        };
+        let is_connected = |key| !dialer.links.connections_of(key).is_empty();
         loop {
             collection.add(received, metadata.cluster_id(), verify);
             if collection.kept() != metadata.vouchers() {
                 save(metadata.clone(), collection.kept().to_vec(), &mut failures).await;
             }
             timeout(CHECK_INTERVAL, changes.changed()).await.ok();
-            let due = collection.due(&dialer.book().logged_members(), connected);
+            let due = collection.due(&dialer.book().logged_members(), is_connected);
             received = join_all(due.into_iter().map(|node_id| ask(&dialer, node_id))).await.concat();
         }
     })

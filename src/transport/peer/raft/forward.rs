@@ -1,5 +1,5 @@
 //! Forwards the requests of this node's clients to the leader. Each class of traffic has one stream, which
-//! its requests share. Reads that the leader serves, disk reports and control plane calls each get a stream
+//! its requests share. Reads that the leader serves and disk reports each get a stream
 //! of their own instead.
 //!
 //! The classes are separate because a lease renewal or a read index must never wait behind writes of values.
@@ -93,9 +93,7 @@ impl Forwarder for Forwarding {
     ) -> BoxFuture<'_, Result<Result<ForwardReply, ClusterError>, ForwardError>> {
         Box::pin(async move {
             let until = Instant::now() + Duration::from_millis(timeout_ms);
-            if request.is_control_call()
-                || matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_))
-            {
+            if matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_)) {
                 // The rare paths are boxed, so that the future of each forwarded write stays small.
                 return Box::pin(self.forward_alone(leader, request, until)).await;
             }

@@ -128,11 +128,8 @@ struct Transfer<'d> {
 }
 
 impl Transfer<'_> {
-    /// Sends the snapshot with the newest protocol that the receiver accepts. It tries these in order:
-    ///
-    /// - If the snapshot is still being written, offer to send it as it grows.
-    /// - Offer the finished snapshot, so that the receiver can resume an earlier transfer.
-    /// - Send the whole snapshot without an offer.
+    /// Offers the snapshot as it grows, if it is still being written. If it is complete, or the receiver
+    /// drops that offer, offers the finished snapshot.
     async fn run(&self) -> SnapshotReply {
         let data = &self.snapshot.snapshot;
         if !data.is_complete() {
@@ -146,10 +143,7 @@ impl Transfer<'_> {
             }
             in_install_time(max_bytes, data.completed()).await?;
         }
-        match self.offer_complete().await? {
-            Some(installed) => Ok(installed),
-            None => self.send_all().await,
-        }
+        self.offer_complete().await?.ok_or_else(|| "it did not answer the offer".to_owned())
     }
 
     fn reader(&self) -> &StateReader {
@@ -221,19 +215,6 @@ impl Transfer<'_> {
                 Err("it did not say whether it has installed it".to_owned())
             }
         }
-    }
-
-    /// Sends the whole snapshot from its first byte, without offering it first. This is the fallback for a
-    /// receiver of release 0.1.1.
-    async fn send_all(&self) -> SnapshotReply {
-        self.verify().await?;
-        let len = self.snapshot.snapshot.len();
-        let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| async move {
-            client.client_streaming::<_, Bytes, _>(self.header(len), CHUNKS_QUEUED_MAX_COUNT).await
-        });
-        let (chunks, installed) = opened.await.map_err(|error| error.to_string())?;
-        self.send_from(0, Length::Exactly(len), chunks).await?;
-        in_install_time(len, installed).await?
     }
 
     async fn send_from(

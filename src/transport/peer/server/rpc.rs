@@ -26,9 +26,7 @@ use crate::peer::raft::forward;
 use crate::peer::rollback::Witnesses;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first, read_message, send_message};
-use crate::wire::messages::{
-    ALPN_SNAPSHOT, Append, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
-};
+use crate::wire::messages::{ALPN_SNAPSHOT, Append, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol};
 use crate::wire::{self, raft::append_reply};
 
 /// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
@@ -59,7 +57,7 @@ impl RpcServer {
                 };
                     let (server, connection, handlers) = (self.clone(), connection.clone(), handlers.clone());
                     let peer = connection.remote_id().fmt_short().to_string();
-                    let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
+                    let is_snapshot = connection.alpn() == ALPN_SNAPSHOT;
                     // Box this future, because it has 14 kB, and spawning and joining would otherwise copy it
                     // many times.
                     streams.spawn(Box::pin(async move {

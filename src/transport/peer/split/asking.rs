@@ -111,8 +111,9 @@ impl SplitWatch {
             if has_testified == Some(true) {
                 return;
             }
-            // The member sent no report on its log (testimony), perhaps because its release is too old. Such
-            // a release checks this node during the hello of an ordinary connection instead, so open one.
+            // The member sent no usable report on its log. It may have no log, may not know this node, or may
+            // be too old. The hello of an ordinary connection finds the cause, and records it for the
+            // operator.
             let greeted = dialer.connection(node_id, ConnectionClass::Control).await;
             if has_testified.is_some()
                 || dialer.guard().stage() != Stage::Asking

@@ -3,12 +3,11 @@
 
 use aspen_membership::lineage::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
-use aspen_model::PublicKey;
+use aspen_model::{ClusterVersion, PublicKey};
 use iroh::{SecretKey, Signature};
 use serde::{Deserialize, Serialize};
 
 use crate::ticket::node::{endpoint_id, public_key};
-use crate::wire::messages::or_empty;
 pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
 
 /// The most boot numbers that a `Statement` carries. Each boot number identifies one recent start of the
@@ -30,8 +29,7 @@ pub(crate) struct Statement {
     /// temporary key.
     signed: Option<(PublicKey, Vec<u8>)>,
     /// The sender's description of its process and its log. It is absent if the sender dials under a
-    /// temporary key, or runs a release before 0.1.4.
-    #[serde(deserialize_with = "or_empty")]
+    /// temporary key.
     introduction: Option<Introduction>,
 }
 
@@ -57,9 +55,13 @@ impl Statement {
     }
 
     /// Returns the sender's description of its process and log, if there is one. Returns `None` for a signed
-    /// statement, because the signature does not cover that description.
+    /// statement, because the signature does not cover that description. Also returns `None` if the sender's
+    /// build is too old. Such a node can neither vote for this one nor lead it, so its log must not delay an
+    /// election.
     pub(super) fn introduction(&self) -> Option<&Introduction> {
-        self.introduction.as_ref().filter(|_| self.signed.is_none())
+        self.introduction
+            .as_ref()
+            .filter(|it| self.signed.is_none() && it.process.supports >= ClusterVersion::REQUIRED_OF_PEERS)
     }
 }
 
@@ -70,7 +72,8 @@ fn signed_bytes(notices: &Notices, caller: PublicKey) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use aspen_membership::recovery::record::Record;
-    use aspen_model::ClusterId;
+    use aspen_model::{ClusterId, NodeId};
+    use aspen_store::metadata::rollback::Process;
 
     use super::*;
 
@@ -88,9 +91,18 @@ mod tests {
     }
 
     #[test]
-    fn the_statement_of_release_0_1_3_has_no_introduction() {
-        let released = postcard::to_stdvec(&(ClusterId::random(), Vec::<u8>::new(), None::<()>)).unwrap();
-        let (statement, caller) = (postcard::from_bytes::<Statement>(&released).unwrap(), PublicKey([2; 32]));
-        assert_eq!((statement.author(caller), statement.introduction()), (Some(caller), None));
+    fn the_introduction_of_a_build_that_is_too_old_is_ignored() {
+        let counts = |supports| {
+            let process = Process { supports, ..Process::default() };
+            let introduction = Introduction {
+                node_id: NodeId(2),
+                cluster_id: None,
+                process,
+                boots: Vec::new(),
+                testimony: None,
+            };
+            Statement::new(notices(), introduction).introduction().is_some()
+        };
+        assert_eq!([ClusterVersion::FIFTH, ClusterVersion::SIXTH].map(counts), [false, true]);
     }
 }

@@ -24,7 +24,7 @@ pub enum TunnelError {
     /// The operating system could not open a socket.
     #[error("no socket can be opened: {0}")]
     Socket(String),
-    /// The cluster does not admit this client's public key, or it still runs release 0.1.0.
+    /// The cluster does not admit this client's public key.
     #[error("the cluster refuses this client: {0}")]
     Refused(String),
     /// The client could not connect to any of the members that it dialed. A `Tunnel` returns this only for

@@ -13,7 +13,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::endpoint::ClientEndpoint;
 use super::{Hello, REPORT_INTERVAL_MS, Report};
 use crate::network::cause;
-use crate::peer::legacy;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::frame::{StreamError, next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::{ALPN_CLIENT, REFUSED};
@@ -49,7 +48,7 @@ struct Heard {
 /// Why a member cannot serve this client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Trouble {
-    /// The member does not admit this client's key, or it still runs release 0.1.0.
+    /// The member does not admit this client's key.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
@@ -89,13 +88,7 @@ impl Member {
             let (mut send, mut reports) = connection.open_bi().await?;
             write_message(&mut send, hello).await.map_err(broken)?;
             let Report { has_leader, cluster, observed } =
-                match read_first_within(&mut reports, REPORT_MAX_BYTES).await {
-                    Ok(report) => report,
-                    Err(_) if legacy::explains_failure(&endpoint.iroh, &connection).await => {
-                        return Err(Trouble::Refused(legacy::node_too_old(peer.node_id)));
-                    }
-                    Err(error) => return Err(broken(error)),
-                };
+                read_first_within(&mut reports, REPORT_MAX_BYTES).await.map_err(broken)?;
             let (heard_sender, heard) = watch::channel(Heard {
                 at: Instant::now(),
                 leader_at: has_leader.then(Instant::now),

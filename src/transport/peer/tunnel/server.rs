@@ -26,10 +26,9 @@ use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::endpoint::observed::observe;
 use crate::peer::connection::dialer::Dialer;
-use crate::peer::legacy::read_opening;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
-use crate::wire::frame::write_message;
+use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::REFUSED;
 use crate::wire::phrases::{OTHER_CLUSTER_REASON, RECOVERED};
 
@@ -111,7 +110,7 @@ impl TunnelServer {
     async fn read_client_hello(&self, connection: &Connection, tunnels: &Tunnels) -> Result<Admitted, End> {
         let (reports, mut recv) =
             connection.accept_bi().await.map_err(|error| End::NotNow(error.to_string()))?;
-        let hello = read_opening(&self.dialer.endpoint, connection, &mut recv, HELLO_MAX_BYTES).await;
+        let hello = read_first_within(&mut recv, HELLO_MAX_BYTES).await;
         let Hello { cluster_id, secret, listen } = hello.map_err(|error| End::NotNow(error.to_string()))?;
         let own = self.dialer.endpoint.metadata.cluster_id();
         if let Some(asked) = cluster_id.filter(|asked| Some(*asked) != own) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aspen_membership::members::Members;
 use aspen_membership::vouchers::{self, Collection, Logged};
-use aspen_model::{ClusterVersion, NodeId, PublicKey, limits};
+use aspen_model::{NodeId, PublicKey, limits};
 use aspen_raft::consensus::observe;
 use aspen_store::metadata::vouchers::Voucher;
 use futures::FutureExt;
@@ -69,7 +69,7 @@ impl Network {
             sleep(CHECK_INTERVAL.min(self.0.timeouts.connect)).await;
             let logged = own.book.known().logged_members().clone();
             let is_connected = |key| own.guard().is_none() || self.is_connected(&own, &key);
-            let due = collection.due(&logged, |_, key| is_connected(key).then_some(ClusterVersion::NEWEST));
+            let due = collection.due(&logged, is_connected);
             let asked = due.into_iter().map(|member| {
                 self.call((own.address, member, Lane::Control), "vouchers", &(), self.0.timeouts.rpc, issue)
             });

@@ -36,9 +36,7 @@ pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: S
         }
     };
     let answered = match request {
-        SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) => {
-            tx.send(receive_all(&handlers, &mut check, inner, &mut rx).await.inspect_err(warn)).await
-        }
+        SnapshotRpcMessage::Install(_) => return,
         SnapshotRpcMessage::Offer(WithChannels { inner, tx, mut rx, .. }) => {
             let installed =
                 receive_rest(&handlers, &mut check, inner.header, Some(inner.checksum), &tx, &mut rx).await;
@@ -60,18 +58,6 @@ pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: S
     if let Err(error) = answered {
         tracing::debug!("the answer to a snapshot was not sent: {error}");
     }
-}
-
-async fn receive_all(
-    handlers: &Handlers,
-    check: &mut LeaderCheck,
-    header: InstallSnapshot,
-    chunks: &mut mpsc::Receiver<Bytes>,
-) -> SnapshotReply {
-    check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
-    ensure_disk_space(handlers, header.len, 0).await?;
-    let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
-    install(handlers, Length::Exactly(header.len), header, chunks, incoming).await
 }
 
 /// Answers the offer of a snapshot: receives the part that this node lacks, and installs the snapshot.
