@@ -9,8 +9,8 @@ SUITES_THAT_RUN_ALONE='memory dependency'
 # These measure their nodes, or put them under heavy load.
 SUITES_ON_RELEASE_BUILD='across-sites fleet healing import kubernetes-at-size migration sizes upgrade'
 SUITES_WITH_OWN_BUILD='newest-http packages'
-# The last release, and the last one with an older cluster version. Only an upgrade from that raises the version.
-UPGRADED_RELEASES=(e13a636f 6f9cbf0)
+# The last release, and the last one that this build refuses as a peer.
+UPGRADED_RELEASES=(7c21ffa0 6f9cbf0)
 
 # The arguments of each suite whose full form takes too much time or memory.
 declare -A SHORT_FORM=(

@@ -1,10 +1,5 @@
-"""The scenario `certificates`: moves a cluster of 0.1.6's recipe to `auto_tls`, and back to certificate files.
+"""The scenario `certificates`: moves a cluster of 0.1.6's recipe to `auto_tls`, and back to certificate files."""
 
-If ASPEN_EARLIER_BINARIES is a directory with the binaries of 0.1.6, the cluster runs those before and afterwards.
-"""
-
-import os
-import shutil
 from pathlib import Path
 
 from driver import Driver, subtest
@@ -20,28 +15,17 @@ from secured import (
     await_chain,
     fresh_hosts,
     invocation,
-    restart,
     run_in,
     write,
 )
 from writers import writing
 
 EARLIER_RECIPE = str(Path(__file__).with_name("recipe-0.1.6.md"))
-EARLIER_BINARIES = os.environ.get("ASPEN_EARLIER_BINARIES")
-# The hosts keep this release's units, whose default the earlier `aspen` does not know.
-EARLIER_BACKUP_UNIT = "[Service]\nEnvironment=BACKUP_KEEP=7\n"
 OWN_CA = "Your own CA or ACME"
 
 
 def hosts() -> dict[str, Host]:
     return fresh_hosts((*MEMBERS, DESK))
-
-
-def install_binaries(member: Driver, directory: Path) -> None:
-    for name in ("aspen", "aspen-node"):
-        target = member.root / "usr/bin" / name
-        target.unlink()
-        shutil.copy2(directory / name, target)
 
 
 class EarlierCluster(SecuredCluster):
@@ -52,9 +36,6 @@ class EarlierCluster(SecuredCluster):
             secrets, directories, install, start, finish = blocks(EARLIER_RECIPE, "The recipe of 0.1.6", "sh")
             self.at_desk(secrets + directories)
             for member in self.members:
-                if EARLIER_BINARIES:
-                    install_binaries(member, Path(EARLIER_BINARIES))
-                    write(member, "/etc/systemd/system/aspen-backup.service.d/earlier.conf", EARLIER_BACKUP_UNIT)
                 self.at_desk(f"scp -r {member.name} root@{member.name}:")
                 run_in(member, f"/root/{member.name}", install + fill_in(start, "host=berlin", f"host={member.name}"))
             for member in self.members:
@@ -63,15 +44,6 @@ class EarlierCluster(SecuredCluster):
 
     def login(self) -> str:
         return fill_in(super().login(), "ASPEN_TOKEN_FILE", "ASPEN_USER=app ASPEN_PASSWORD_FILE")
-
-
-def change_release(cluster: SecuredCluster, name: str, binaries: Path) -> None:
-    with subtest(f"the {name} fails no write"), writing(cluster, name):
-        for member in cluster.members:
-            install_binaries(member, binaries)
-            restart(member)
-            member.succeed("systemctl try-restart aspen-backup-follow", "systemctl start aspen-backup")
-            assert ("0.1.6" in member.succeed("aspen-node --version")) == (name == "downgrade")
 
 
 def switch_ca(cluster: SecuredCluster, name: str, ca_file: str, commands: str) -> None:
@@ -124,12 +96,6 @@ def use_own_ca(cluster: SecuredCluster) -> None:
 def check(machines: dict[str, Driver]) -> None:
     cluster = EarlierCluster(machines)
     cluster.members[0].succeed("systemctl start aspen-backup-follow")
-    if EARLIER_BINARIES:
-        change_release(cluster, "upgrade", cluster.desk.root / "usr/bin")
     use_auto_tls(cluster)
     with subtest("the move back to the old certificates fails no write"):
         switch_ca(cluster, "back", "ca.pem", blocks(TLS_GUIDE, OWN_CA, "sh")[2])
-    if EARLIER_BINARIES:
-        change_release(cluster, "downgrade", Path(EARLIER_BINARIES))
-    else:
-        print("  skip  the upgrade and the downgrade: ASPEN_EARLIER_BINARIES is not set", flush=True)

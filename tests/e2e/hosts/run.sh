@@ -19,7 +19,7 @@
 # what is missing. The hosts' system is made once and kept in ~/.cache/aspen (ASPEN_HOSTS_CACHE). The hosts are in a
 # network namespace of their own, and all is removed at the end; the journals of a scenario that failed are kept.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev, or
-# release with --vm. If ASPEN_EARLIER_BINARIES has those of 0.1.6, the scenario certificates begins and ends with them.
+# release with --vm.
 # Exit code: 0 all passed, 1 one failed, 2 a scenario is unknown, 77 hosts cannot be run here.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."

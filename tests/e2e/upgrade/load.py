@@ -14,7 +14,7 @@ from host import wait_for
 from stores import Store
 
 PREFIX = b"load/"
-# It keeps the history below the 100,000 revisions at which 0.1.1 compacts by itself.
+# It keeps the history short, because each check compares all of it.
 WRITE_PAUSE_S = 0.02
 # A writer also pauses for as long as its write took, up to this limit. On a slow machine the leader's updater could
 # otherwise win every comparison, and starve the others.
@@ -22,7 +22,7 @@ BACKOFF_MAX_S = 0.5
 WRITE_TIMEOUT_S = 10
 # No lease expires during a run.
 LEASE_TTL_S = 3600
-# Such a value is compressed from cluster version 4 on. A release before 0.1.3 could not read that.
+# Such a value is compressed from cluster version 4 on.
 PUT_BYTES = 600
 
 
@@ -135,16 +135,17 @@ class Load:
 
         wait_for(what, holds)
 
-    def await_writes(self, each: int) -> None:
-        """Waits until every writer, on every member, has succeeded so many more times."""
-        goals = {name: rounds + each for name, rounds in self.rounds.items()}
+    def await_writes(self, each: int, without: int | None = None) -> None:
+        """Waits until every writer has succeeded so many more times, except those on the member `without`."""
+        goals = {name: rounds + each for name, rounds in self.rounds.items() if not name.endswith(f"/{without}")}
         self._wait_for("all writers to go on", lambda: all(self.rounds[name] >= goals[name] for name in goals))
 
-    def check(self) -> None:
-        """Checks all that was acknowledged so far, while the writers go on."""
+    def check(self, without: int | None = None) -> None:
+        """Checks all that was acknowledged so far on every member but `without`, while the writers go on."""
+        clients = {member: client for member, client in self.clients.items() if member != without}
         acknowledged, kept, revoked = set(self.acknowledged.copy()), self.kept.copy(), self.revoked.copy()
-        revision = self.clients[1].revision()
-        watched = self.watched.values()
+        revision = clients[min(clients)].revision()
+        watched = [self.watched[member] for member in clients]
         self._wait_for("the watchers", lambda: all(seen and seen[-1].revision > revision for seen in watched))
         history, *others = ([change for change in seen.copy() if change.revision <= revision] for seen in watched)
         assert all(other == history for other in others), "the members' watchers have seen different events"
@@ -153,7 +154,7 @@ class Load:
         state = {change.key: change for change in history}
         expected = [change for _, change in sorted(state.items()) if change.value is not None]
         hashes = set()
-        for member, client in self.clients.items():
+        for member, client in clients.items():
             kvs = client.call_retried("Range", **prefix(PREFIX), revision=revision).kvs
             stored = [Change(kv.mod_revision, kv.key, kv.value) for kv in kvs]
             assert stored == expected, f"member {member} differs from the events in {set(stored) ^ set(expected)}"
