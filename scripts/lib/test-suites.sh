@@ -55,7 +55,7 @@ declare -A ABOUT_SUITE=(
   [soak]='clusters that age by years of events and addresses, and then lose members'
   [tls-clients]='six kinds of TLS clients against auto_tls, through a change of the secret'
   [turnover]='Go clients and Patroni, while each member is restarted, wiped, booted without its peers and replaced'
-  [upgrade]='an upgrade and a downgrade under load'
+  [upgrade]='an upgrade from an earlier release under load'
 )
 
 # The key is only for this test.
