@@ -15,7 +15,7 @@ use aspen_membership::entry::{Marker, Markers};
 use aspen_model::ClusterId;
 use aspen_store::files::disk::{self, Disk};
 
-/// The name of a marker's file, which must stay stable. Releases before 0.1.5 ignore the file `refused-copy`.
+/// The name of a marker's file, which must stay stable.
 fn file_of(marker: Marker) -> &'static str {
     match marker {
         Marker::Diverged => "diverged",
