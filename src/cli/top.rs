@@ -60,9 +60,7 @@ fn print(terminal: &mut Terminal<'_>, reply: &TopReplyForm) -> Result<(), CliErr
         terminal.note("clients are shown only with the role root or the node's token");
     }
     for node_id in &reply.missing {
-        terminal.note(&format!(
-            "the load of node {node_id} is missing: it is unreachable, busy, or runs an older version"
-        ));
+        terminal.note(&format!("the load of node {node_id} is missing: it is unreachable or busy"));
     }
     Ok(())
 }

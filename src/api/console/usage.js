@@ -53,7 +53,7 @@ function loadCards({ duration_ms, total, clients, prefixes, connections, missing
   const ranking = (title, rows, titles, names) => rows.length > 0 &&
     card(cardTitle(title), table([...titles, "Prefix", ...RATES], first(rows).map((it) => [...names(it), keys(it), ...rates(it)])));
   return [
-    missing.map((id) => notice("warn", `The load of node ${id} is missing.`, "It is unreachable, busy, or runs an older version.")),
+    missing.map((id) => notice("warn", `The load of node ${id} is missing.`, "It is unreachable or busy.")),
     card(cardTitle("Total"), table(RATES, [rates(total)])),
     ranking("By client", clients, ["Address", "User"], (it) => [it.address, it.user]),
     ranking("By prefix", prefixes, [], () => []),

@@ -116,7 +116,7 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
                 let cluster =
                     theirs.cluster_id.map_or_else(|| "a cluster".to_owned(), |id| format!("cluster {id}"));
                 return Verdict::Wait(format!(
-                    "node {node_id} already belongs to {cluster}, so this node does not bootstrap another one. It asks that cluster for an ID. If it runs in memory, or the members run an older release, run `aspen ticket new` on a member, and start this node on an empty data directory with `--join TICKET`"
+                    "node {node_id} already belongs to {cluster}, so this node does not bootstrap another one. It asks that cluster for an ID. If it runs in memory, run `aspen ticket new` on a member, and start this node on an empty data directory with `--join TICKET`"
                 ));
             }
             Some(others) if others != founders => {

@@ -200,7 +200,7 @@ impl Participation {
                     reached(revision)
                 );
                 let action = format!(
-                    "this directory may hold the only copy of those writes. If copies of machines run, as in a restore drill, stop all copies first, and start the originals that are down. The node returns by itself if a leader's log shows all of its entries. That needs cluster version 5, and a leader of release 0.1.5 or later that has not purged the node's last entry. {choices}"
+                    "this directory may hold the only copy of those writes. If copies of machines run, as in a restore drill, stop all copies first, and start the originals that are down. The node returns by itself if a leader's log shows all of its entries. That needs cluster version 5, and a leader that has not purged the node's last entry. {choices}"
                 );
                 Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
             }
