@@ -56,7 +56,7 @@ impl ClientUrls {
             let mut saved = tokio::task::spawn_blocking(move || load(&from)).await?;
             self.0.get_or_init(|| saved.clone());
             loop {
-                let members = cluster.status().base.members;
+                let members = cluster.status().members;
                 let urls = members.iter().map(|member| (member.node_id, self.of(services, member.node_id)));
                 let urls: Urls = urls.filter(|(_, urls)| !urls.is_empty()).collect();
                 if urls != saved && !members.is_empty() {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::json::{Connection, FinalizedForm, KnownPeer};
-use aspen_model::status::{AgentReply, MemberView, Status};
+use aspen_model::status::{AgentReply, Explanation, MemberView};
 use aspen_model::{
     AgentError, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, ClusterVersion, KeyValue,
     KvError, Member, MembershipChange, MembershipChanged, NodeId, NodeInfo, NodeState, OutstandingTicket,
@@ -153,39 +153,31 @@ impl KeyValueStore for FakeStore {
 pub(crate) struct FakeCluster(pub(crate) Mutex<ClusterStatus>);
 
 pub(crate) fn status(state: NodeState) -> ClusterStatus {
-    let member = |node_id, role, address: &str| Member {
-        node_id: NodeId(node_id),
-        role,
-        public_key: Some(PublicKey::default()),
-        addresses: vec![address.parse().unwrap()],
-        relay_url: None,
-        http_addr: None,
-        backend: None,
-        matched_index: None,
-        last_heard_ms: None,
-        supports_version: Some(ClusterVersion::FIRST),
-        name: None,
+    let member = |node_id, role, address: &str| {
+        let mut member = Member::default();
+        member.node_id = NodeId(node_id);
+        member.role = role;
+        member.public_key = Some(PublicKey::default());
+        member.addresses = vec![address.parse().unwrap()];
+        member.supports_version = Some(ClusterVersion::FIRST);
+        member
     };
-    ClusterStatus {
-        node_id: NodeId(1),
-        cluster_id: Some(ClusterId::random()),
-        cluster_version: Some(ClusterVersion::FIRST),
-        upgrade: None,
-        state,
-        detail: "a sentence".to_owned(),
-        role: Role::Leader,
-        term: 1,
-        leader: Some(NodeId(1)),
-        revision: Revision(7),
-        compacted_revision: Revision(0),
-        last_log_index: Some(9),
-        committed_index: Some(9),
-        applied_index: Some(9),
-        snapshot_index: None,
-        purged_index: None,
-        disk: None,
-        members: vec![member(1, Role::Leader, "127.0.0.1:4701"), member(2, Role::Learner, "127.0.0.1:4702")],
-    }
+    let mut status = ClusterStatus::default();
+    status.node_id = NodeId(1);
+    status.cluster_id = Some(ClusterId::random());
+    status.cluster_version = Some(ClusterVersion::FIRST);
+    status.state = state;
+    status.set_explanation(Explanation::new("a sentence".to_owned()));
+    status.role = Role::Leader;
+    status.term = 1;
+    status.leader = Some(NodeId(1));
+    status.revision = Revision(7);
+    status.last_log_index = Some(9);
+    status.committed_index = Some(9);
+    status.applied_index = Some(9);
+    status.members =
+        vec![member(1, Role::Leader, "127.0.0.1:4701"), member(2, Role::Learner, "127.0.0.1:4702")];
+    status
 }
 
 impl FakeCluster {
@@ -247,8 +239,8 @@ impl ClusterController for FakeCluster {
         })
     }
 
-    fn status(&self) -> Status {
-        self.0.lock().unwrap().clone().into()
+    fn status(&self) -> ClusterStatus {
+        self.0.lock().unwrap().clone()
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {

@@ -33,7 +33,7 @@ pub(super) async fn status(
         // explains why there is no leader. In that case, print only the summary of the node's state at the
         // top, and move the rest below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
-        let mut explanation = status.explain();
+        let mut explanation = status.explanation.clone();
         let remarks = if is_explained { std::mem::take(&mut explanation.remarks) } else { Vec::new() };
         print_state(terminal, status, &reach.complete_report(&explanation.to_string()))?;
         if let Some(lost) = lost {
@@ -42,8 +42,7 @@ pub(super) async fn status(
         print_summary(terminal, status)?;
         nodes::print_backups(terminal, overview.backups)?;
         if overview.nodes.is_empty() {
-            // A node of an older release does not return a report for each member, so print its plain member
-            // list instead.
+            // The backend `hiqlite` has no reports of the members, so print its plain member list.
             print_members_below(terminal, status)?;
         } else {
             terminal.line("")?;
@@ -55,7 +54,7 @@ pub(super) async fn status(
         }
     }
     // A node in a separate cluster is in the state `serving`, but is not healthy.
-    Ok(if status.explain().kept_out_by.is_some() { Exit::Unavailable } else { exit_for_state(status) })
+    Ok(if status.explanation.kept_out_by.is_some() { Exit::Unavailable } else { exit_for_state(status) })
 }
 
 fn exit_for_state(status: &ClusterStatus) -> Exit {
@@ -191,11 +190,9 @@ async fn transfer_leader(
 /// healthy voters do, it is the one with the highest priority. Returns `None` if there is no such voter, or
 /// if the queried node cannot report the priorities.
 async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
-    let members = client.diagnose().await.ok()?.members;
+    let members = client.doctor().await.ok()?.members;
     let voters = members.iter().filter(|member| member.is_healthy && member.role != Role::Learner);
     let priorities = voters.filter_map(|voter| Some((voter.leader_priority?, voter.node_id)));
-    // Return `None` if the leader reports no priority. It then runs an older version, which does not give up
-    // leadership because of priorities.
     let (own, _) = priorities.clone().find(|(_, node_id)| *node_id == leader)?;
     priorities.filter(|(priority, _)| *priority > own).max().map(|(_, node_id)| node_id)
 }
@@ -206,8 +203,9 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, Cl
         terminal.note(&format!("{}. This member list may be out of date", status.detail));
     }
     if terminal.is_json() {
-        let listed = |member: &Member| Member { role: listed_role(member.role), ..member.clone() };
-        terminal.json(&status.members.iter().map(listed).collect::<Vec<_>>())?;
+        let mut members = status.members;
+        members.iter_mut().for_each(|member| member.role = listed_role(member.role));
+        terminal.json(&members)?;
     } else {
         if let Some(cluster_id) = status.cluster_id {
             terminal.line(&format!("cluster {cluster_id}"))?;

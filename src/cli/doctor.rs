@@ -3,8 +3,8 @@
 
 use aspen_client::KvClient;
 use aspen_client::printable;
-use aspen_model::status::{Diagnosis, Finding};
-use aspen_model::{Loss, MemberCheck, Role, Severity};
+use aspen_model::status::{Diagnosis, Finding, Loss, MemberCheck};
+use aspen_model::{Role, Severity};
 
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
@@ -77,7 +77,7 @@ fn member_row(diagnosis: &Diagnosis, member: &MemberCheck) -> Vec<String> {
         cell(member.leader_priority),
         cell(member.clock_offset_ms.map(|ms| format!("{ms:+} ms"))),
         cell(member.fsync_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))),
-        cell(member.release()),
+        cell(member.version.as_ref()),
         cell(member.serve_relay.as_ref()),
         cell(member.name.as_ref()),
     ]

@@ -1,7 +1,7 @@
 //! What `aspen status` says about members that do not answer: which they are, what that means, and what to
 //! do.
 
-use aspen_model::status::{Finding, MemberReport, Overview};
+use aspen_model::status::{Finding, Overview};
 use aspen_model::{ClusterStatus, Member, NodeState, Role};
 
 use super::colour::BAD;
@@ -24,7 +24,7 @@ impl<'a> LostMembers<'a> {
         let report = view(status.node_id).and_then(|own| own.report.as_ref());
         // Check whether the queried node takes part in its cluster. Its `findings` are the problems that it
         // reports about itself.
-        let mut findings = report.into_iter().flat_map(MemberReport::findings);
+        let mut findings = report.into_iter().flat_map(|report| &report.vitals.findings);
         let takes_part = !findings.any(|finding| Finding::KEPT_OUT_CODES.contains(&finding.code.as_str()))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
         let is_lost = |member: &&Member| view(member.node_id).is_some_and(|view| !view.reachable);

@@ -8,8 +8,8 @@ use aspen_client::printable;
 use aspen_model::duration::{human, human_ms};
 use aspen_model::status::{MemberReport, MemberView, Overview};
 use aspen_model::{
-    BackupStatus, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId, NodeReport, NodeState,
-    PathType, PeerPath, Role, Severity,
+    BackupStatus, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId, NodeState, PathType,
+    PeerPath, Role, Severity,
 };
 use bytesize::ByteSize;
 use indicatif::HumanDuration;
@@ -56,7 +56,7 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &Overview) -> R
     }
     let reports = overview.nodes.iter().filter_map(|view| view.report.as_ref());
     let warnings: BTreeSet<_> = reports
-        .flat_map(MemberReport::findings)
+        .flat_map(|report| &report.vitals.findings)
         .filter(|finding| {
             finding.severity != Severity::Note && !overview.status.detail.contains(&finding.message)
         })
@@ -85,13 +85,9 @@ fn reachable_row(
         report.applied_index.map_or(NONE.to_owned(), |index| index.to_string()),
         report.lag_entries.to_string(),
         report.disk.map_or(NONE.to_owned(), |disk| disk_state(disk.state).to_owned()),
-        shown_version(status, report).to_owned(),
+        report.version.clone(),
         path,
     ]
-}
-
-fn shown_version<'r>(status: &ClusterStatus, report: &'r MemberReport) -> &'r str {
-    if status.cluster_version.is_some() { report.release() } else { &report.version }
 }
 
 fn unreachable_row(view: &MemberView, role: String, path: String) -> Vec<String> {
@@ -125,15 +121,10 @@ pub(super) async fn node(
     match command {
         NodeCommand::Show { id } => {
             let id = names::id(client, id).await?;
-            let mut report = client.inspect_node(id).await?;
+            let report = client.inspect_node(id).await?;
             if terminal.is_json() {
                 terminal.json(&report)?;
             } else {
-                if report.release() != report.version
-                    && let Ok(status) = client.status().await
-                {
-                    report.base.version = shown_version(&status, &report).to_owned();
-                }
                 print_report(terminal, id, &report)?;
             }
         }
@@ -187,7 +178,7 @@ fn elected(election: &Election) -> String {
 }
 
 fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &MemberReport) -> Result<(), CliError> {
-    let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = &report.base;
+    let MemberReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = report;
     let role = role_in(report.state, *role);
     let uptime = human(Duration::from_secs(*uptime_s));
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
@@ -208,7 +199,7 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &MemberReport) 
         terminal.line(&format!("state size {}", ByteSize(bytes)))?;
     }
     terminal.line(&format!("log filter {log_filter}"))?;
-    if let Some(declaration) = report.vitals.as_ref().and_then(|vitals| vitals.declaration.as_ref()) {
+    if let Some(declaration) = &report.vitals.declaration {
         terminal.line(&format!("name {}", declaration.name))?;
     }
     for path in &report.peers {

@@ -94,7 +94,8 @@ fn cluster(roles: &[&str], state: &str) -> Json {
         .collect();
     json!({
         "node_id": 1, "cluster_id": "00000000-0000-0000-0000-000000000001", "state": state,
-        "detail": "a sentence", "role": "leader", "term": 1, "leader": 1, "revision": 7,
+        "detail": "a sentence", "explanation": {"summary": "a sentence"},
+        "role": "leader", "term": 1, "leader": 1, "revision": 7,
         "compacted_revision": 0, "last_log_index": 9, "committed_index": 9, "applied_index": 9,
         "snapshot_index": null, "purged_index": null, "members": members
     })
@@ -457,7 +458,8 @@ async fn status_shows_the_report_of_each_node_or_since_when_it_is_unreachable() 
         "log_filter": "info", "peers": [
             {"node_id": 2, "path_type": "relay", "path": "a relay", "rtt_us": 1_250},
             {"node_id": 3, "path_type": "relay", "path": "a relay", "rtt_us": 3_450}
-        ]
+        ],
+        "vitals": {"leader_priority": 1, "is_stopping": false, "clock_ms": 0, "lag_ms": 0}
     });
     let mut reply = cluster(&["leader", "follower", "learner"], "serving");
     reply["nodes"] = json!([

@@ -11,8 +11,7 @@ use aspen_model::json::{
     NewTicketForm, PeersForm, ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
 use aspen_model::{
-    ClusterOverview, ClusterStatus, Diagnosis, MembershipChange, MembershipChanged, NodeId,
-    OutstandingTicket, TicketId, WithBackups, status,
+    ClusterStatus, MembershipChange, MembershipChanged, NodeId, OutstandingTicket, TicketId, status,
 };
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -36,40 +35,8 @@ impl KvClient {
         self.get_node_view("/cluster", None).await
     }
 
-    /// Returns the cluster's status as the answering node sees it, plus each member's report on its own
-    /// state.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn overview(&self) -> Result<ClusterOverview, ClientError> {
-        self.get_node_view("/cluster", None).await
-    }
-
-    /// Asks the answering node which failures the cluster would survive. It needs no leader.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn diagnose(&self) -> Result<Diagnosis, ClientError> {
-        self.get_diagnosis().await
-    }
-
-    /// [`Self::overview`] with the times of the cluster's backups.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn overview_with_backups(&self) -> Result<WithBackups<ClusterOverview>, ClientError> {
-        self.get_node_view("/cluster", None).await
-    }
-
-    /// [`Self::diagnose`] with the times of the cluster's backups.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn diagnose_with_backups(&self) -> Result<WithBackups<Diagnosis>, ClientError> {
-        self.get_diagnosis().await
-    }
-
-    /// Returns all that `aspen status` shows: [`Self::overview`] with the fields of later releases.
+    /// Returns all that `aspen status` shows: the cluster as the answering node sees it, each member's own
+    /// report, and the times of the backups.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -77,12 +44,15 @@ impl KvClient {
         self.get_node_view("/cluster", None).await
     }
 
-    /// Returns all that `aspen doctor` shows: [`Self::diagnose`] with the fields of later releases.
+    /// Asks the answering node which failures the cluster would survive, and what problems it has, as `aspen
+    /// doctor` does. It needs no leader.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn doctor(&self) -> Result<status::Diagnosis, ClientError> {
-        self.get_diagnosis().await
+        // An attempt may take as long as a read, because a node that doubts its quorum asks Raft for it.
+        let call = self.call(Method::GET, "/doctor", Bytes::new(), Repeat::Freely);
+        self.send(Call { probes_first: true, ..call }).await
     }
 
     /// Reports whether the answering node serves requests. An unhealthy node's report is a result, not an
@@ -287,13 +257,6 @@ impl KvClient {
         let call = self.call(Method::GET, path, Bytes::new(), Repeat::Freely);
         let attempt_timeout = Duration::from_millis(NODE_VIEW_ATTEMPT_TIMEOUT_MS);
         self.send(Call { also_answer, attempt_timeout, probes_first: true, ..call }).await
-    }
-
-    /// Like [`Self::get_node_view`], but an attempt may take as long as a read. A node that doubts its quorum
-    /// asks Raft for it before it answers.
-    async fn get_diagnosis<R: Decodable>(&self) -> Result<R, ClientError> {
-        let call = self.call(Method::GET, "/doctor", Bytes::new(), Repeat::Freely);
-        self.send(Call { probes_first: true, ..call }).await
     }
 
     pub(super) async fn change<R: Decodable>(

@@ -5,7 +5,7 @@
 
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
 use aspen_model::status::MemberReport;
-use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, SnapshotMade};
+use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, SnapshotMade};
 use bytes::Bytes;
 
 use super::request::Repeat;
@@ -13,15 +13,7 @@ use super::{ClientError, KvClient, to_json};
 use crate::retry::Decodable;
 
 impl KvClient {
-    /// Returns a node's report on its own state.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn node_report(&self, node_id: NodeId) -> Result<NodeReport, ClientError> {
-        self.fetch(format!("/nodes/{node_id}")).await
-    }
-
-    /// Returns all that `aspen node show` shows: [`Self::node_report`] with the fields of later releases.
+    /// Returns a node's report on its own state, as `aspen node show` does.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -128,11 +128,11 @@ impl Agents {
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let is_own = node_id == self.actors.own.node_id();
         let view = view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)));
-        let clock = view.report.as_ref().and_then(|report| report.vitals.as_ref()).map(|vitals| {
+        let clock = view.report.as_ref().map(|report| {
             if is_own {
                 ClockOffset::default()
             } else {
-                ClockOffset::measure(sent_ms, took_ms, vitals.clock_ms)
+                ClockOffset::measure(sent_ms, took_ms, report.vitals.clock_ms)
             }
         });
         (view, clock)
@@ -152,7 +152,7 @@ impl Agents {
         }
         let committed = views.iter().filter_map(|(view, _)| view.report.as_ref()?.committed_index).max();
         for report in views.iter_mut().filter_map(|(view, _)| view.report.as_mut()) {
-            report.base.count_lag_from(committed);
+            report.count_lag_from(committed);
         }
         views
     }
@@ -233,7 +233,7 @@ impl NodeAgents for Agents {
             }
             // Fill in missing member names. The reports that were just fetched may have supplied names that
             // `status` lacks.
-            for member in status.base.members.iter_mut().filter(|member| member.name.is_none()) {
+            for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
                 member.name = self.replica.name_of(member.node_id);
             }
             let unreachable =
@@ -263,8 +263,7 @@ impl NodeAgents for Agents {
                     chain.merge(actor.chain(chain.last(), timeout).await);
                 }
             };
-            join_all(self.cluster.status().base.members.into_iter().map(|member| exchange(member.node_id)))
-                .await;
+            join_all(self.cluster.status().members.into_iter().map(|member| exchange(member.node_id))).await;
         })
     }
 
@@ -280,8 +279,7 @@ impl NodeAgents for Agents {
                     None => (node_id, None),
                 }
             };
-            join_all(self.cluster.status().base.members.into_iter().map(|member| measure(member.node_id)))
-                .await
+            join_all(self.cluster.status().members.into_iter().map(|member| measure(member.node_id))).await
         })
     }
 

@@ -17,7 +17,7 @@ use super::report;
 pub(crate) async fn of(agent: &Agent, timeout: Duration) -> Value {
     let host = &agent.host;
     let mut report = report::of(agent);
-    if let Some(declaration) = report.vitals.as_mut().and_then(|vitals| vitals.base.declaration.as_mut()) {
+    if let Some(declaration) = &mut report.vitals.declaration {
         // Remove the short hash of the cluster secret, because a bundle is passed on to people who do not
         // administer the cluster.
         declaration.secret_check = None;

@@ -83,7 +83,7 @@ impl ControlHandler for Agent {
     }
 
     fn hash(&self, call: HashCall) -> BoxFuture<'_, Option<Hashed>> {
-        Box::pin(async move { self.hashes.serve(&self.reader, self.cluster.status().base, call).await })
+        Box::pin(async move { self.hashes.serve(&self.reader, self.cluster.status(), call).await })
     }
 
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {

@@ -1,8 +1,8 @@
 //! Builds a node's report on itself from values in memory. Nothing here waits for a disk or another node.
 
 use aspen_model::clock::now_ms;
-use aspen_model::status::{MemberReport, Vitals};
-use aspen_model::{NodeReport, NodeVitals, PathType, Peer, PeerPath};
+use aspen_model::status::MemberReport;
+use aspen_model::{PathType, Peer, PeerPath};
 use aspen_raft::backend::ClusterController;
 use aspen_service::doctor;
 
@@ -11,28 +11,24 @@ use aspen_transport::{Dialer, PeerConnection};
 
 pub(crate) fn of(agent: &Agent) -> MemberReport {
     let status = agent.cluster.status();
-    let mut vitals = Vitals::from(NodeVitals {
-        leader_priority: agent.host.leader_priority(),
-        is_stopping: agent.host.is_stopping(),
-        restart: agent.host.restart_turn(),
-        serve_relay: agent.serve_relay.clone(),
-        clock_ms: now_ms(),
-        fsync_us: agent.disk.syncs().log_average_us(),
-        lag_ms: agent.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
-        declaration: Some(agent.service.replica.declarations.own()),
-        findings: Vec::new(),
-    });
-    vitals.findings = [agent.service.replica.findings.all(), agent.hashes.findings(&status.members)].concat();
-    let mut report = MemberReport::from(NodeReport {
-        uptime_s: agent.started.elapsed().as_secs(),
-        state_bytes: Some(agent.reader.last_file_bytes()),
-        log_filter: agent.host.log_filter(),
-        peers: paths(&agent.dialer),
-        client_urls: (agent.client_urls)(),
-        ..doctor::report_of(status.base)
-    });
-    report.base.count_lag_from(report.base.committed_index);
-    report.vitals = Some(vitals);
+    let findings = [agent.service.replica.findings.all(), agent.hashes.findings(&status.members)].concat();
+    let mut report = doctor::report_of(status);
+    report.uptime_s = agent.started.elapsed().as_secs();
+    report.state_bytes = Some(agent.reader.last_file_bytes());
+    report.log_filter = agent.host.log_filter();
+    report.peers = paths(&agent.dialer);
+    report.client_urls = (agent.client_urls)();
+    report.count_lag_from(report.committed_index);
+    let vitals = &mut report.vitals;
+    vitals.leader_priority = agent.host.leader_priority();
+    vitals.is_stopping = agent.host.is_stopping();
+    vitals.restart = agent.host.restart_turn();
+    vitals.serve_relay.clone_from(&agent.serve_relay);
+    vitals.clock_ms = now_ms();
+    vitals.fsync_us = agent.disk.syncs().log_average_us();
+    vitals.lag_ms = agent.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX);
+    vitals.declaration = Some(agent.service.replica.declarations.own());
+    vitals.findings = findings;
     report
 }
 
@@ -48,13 +44,13 @@ pub(crate) fn paths(dialer: &Dialer) -> Vec<PeerPath> {
             true => PathType::Relay,
             false => PathType::Direct,
         };
-        PeerPath {
-            node_id,
-            path_type: used.as_ref().map(path_type),
-            rtt_us: used.as_ref().and_then(|used| u64::try_from(used.rtt?.as_micros()).ok()),
-            path: used.and_then(|used| used.path),
-            last_error: dialer.last_error(node_id),
-        }
+        let mut path = PeerPath::default();
+        path.node_id = node_id;
+        path.path_type = used.as_ref().map(path_type);
+        path.rtt_us = used.as_ref().and_then(|used| u64::try_from(used.rtt?.as_micros()).ok());
+        path.path = used.and_then(|used| used.path);
+        path.last_error = dialer.last_error(node_id);
+        path
     };
     dialer.book().all().into_iter().map(path).collect()
 }

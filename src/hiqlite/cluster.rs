@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::json::FinalizedForm;
-use aspen_model::status::Status;
+use aspen_model::status::Explanation;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, KvError, MembershipChange, MembershipChanged, NodeId, NodeState,
     OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
@@ -273,7 +273,7 @@ impl ClusterController for HiqliteCluster {
             led.ok_or(KvError::OutcomeUnknown { waited_ms: limits::MEMBERSHIP_TIMEOUT_MS })?;
             let client = self.link.client(deadline).await?;
             self.link.make_tables(&client, deadline).await?;
-            Ok(self.status().base)
+            Ok(self.status())
         })
     }
 
@@ -322,30 +322,15 @@ impl ClusterController for HiqliteCluster {
         Box::pin(self.carry_out(move |deadline| async move { self.change(&change, deadline).await }))
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> ClusterStatus {
         let view = self.link.view();
         let (state, detail) = state(&self.link, &view);
         let node_id = self.link.node_id;
-        let mut status = ClusterStatus {
-            node_id,
-            cluster_id: None,
-            cluster_version: None,
-            upgrade: None,
-            state,
-            detail,
-            role: Role::Learner,
-            term: 0,
-            leader: None,
-            revision: self.link.revision(),
-            compacted_revision: Revision(0),
-            last_log_index: None,
-            committed_index: None,
-            applied_index: None,
-            snapshot_index: None,
-            purged_index: None,
-            disk: None,
-            members: Vec::new(),
-        };
+        let mut status = ClusterStatus::default();
+        status.node_id = node_id;
+        status.state = state;
+        status.set_explanation(Explanation::new(detail));
+        status.revision = self.link.revision();
         if let Ok(view) = view {
             // This backend keeps no history, so only the newest revision can be read.
             status.compacted_revision = status.revision;
@@ -356,7 +341,7 @@ impl ClusterController for HiqliteCluster {
             status.leader = view.leader();
             status.members = view.members();
         }
-        status.into()
+        status
     }
 
     /// Returns `None`, because Hiqlite clusters have no ID.

@@ -159,25 +159,19 @@ impl View {
         } else {
             Role::Learner
         };
-        Member {
-            node_id,
-            role,
-            public_key: None,
-            addresses: [&addresses.addr_raft, &addresses.addr_api]
-                .into_iter()
-                .filter_map(|addr| addr.parse().ok())
-                .collect(),
-            relay_url: None,
-            http_addr: None,
-            backend: Some(BackendAddresses {
-                raft_addr: addresses.addr_raft.clone(),
-                api_addr: addresses.addr_api.clone(),
-            }),
-            matched_index: self.matched_index(node_id),
-            last_heard_ms: None,
-            supports_version: None,
-            name: None,
-        }
+        let mut member = Member::default();
+        member.node_id = node_id;
+        member.role = role;
+        member.addresses = [&addresses.addr_raft, &addresses.addr_api]
+            .into_iter()
+            .filter_map(|addr| addr.parse().ok())
+            .collect();
+        member.backend = Some(BackendAddresses {
+            raft_addr: addresses.addr_raft.clone(),
+            api_addr: addresses.addr_api.clone(),
+        });
+        member.matched_index = self.matched_index(node_id);
+        member
     }
 }
 

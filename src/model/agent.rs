@@ -1,14 +1,11 @@
 //! The requests to a node's agent, and the agent's answers. The agent is the component of each node that
 //! reports its status and runs operations on it, such as making a snapshot.
 //!
-//! Both are sent between nodes as JSON. These types are released, and cannot grow: a report's new fields go
-//! into `status/report.rs`.
+//! Both are sent between nodes as JSON. The reply itself, and a node's report, are in `status/report.rs`.
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role, code,
-};
+use super::{NodeId, code};
 
 /// A request to one particular node to report its status or run an operation. The node's agent component
 /// handles it.
@@ -40,109 +37,8 @@ pub enum AgentRequest {
     Activity,
 }
 
-/// A node's answer to an `AgentRequest`. Each variant answers the request variant of the same name.
-/// [`status::AgentReply`](crate::status::AgentReply) has the reports of later releases.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum AgentReply {
-    /// The node's status.
-    Report(Box<NodeReport>),
-    /// The snapshot was made.
-    Snapshot(SnapshotMade),
-    /// The node's database file was defragmented.
-    CompactFiles(FilesCompacted),
-    /// The result of the election.
-    Elect(Election),
-    /// The leadership was transferred to another node.
-    TransferLeader(Election),
-    /// The new log filter is in effect.
-    SetLogFilter(LogFilterSet),
-    /// The support bundle: a JSON object with the data for diagnosing the node.
-    SupportBundle(serde_json::Value),
-    /// The node's load in the last minutes.
-    Activity(Activity),
-}
-
-/// A node's status, as the node itself reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeReport {
-    /// The version of Aspen that the node runs.
-    pub version: String,
-    /// Time since its process started, in seconds.
-    pub uptime_s: u64,
-    /// Whether the node is serving, or why it is not.
-    pub state: NodeState,
-    /// A human-readable description of the field `state`.
-    pub detail: String,
-    /// The node's role in Raft.
-    pub role: Role,
-    /// The node's current Raft term.
-    pub term: u64,
-    /// The leader that the node knows, if any. This is the node's own ID if it leads.
-    pub leader: Option<NodeId>,
-    /// The current revision of the key-value store on this node.
-    pub revision: Revision,
-    /// The index of the last entry in the node's Raft log.
-    pub last_log_index: Option<u64>,
-    /// The index of the last log entry that the node knows to be committed.
-    pub committed_index: Option<u64>,
-    /// The index of the last log entry that the node has applied.
-    pub applied_index: Option<u64>,
-    /// The index of the last log entry that the node's newest snapshot covers.
-    pub snapshot_index: Option<u64>,
-    /// The number of committed log entries that the node has not applied yet.
-    pub lag_entries: u64,
-    /// The status of its disk; absent if the node does not monitor its disk.
-    pub disk: Option<DiskStatus>,
-    /// The size of the node's key-value state on disk; absent if the state is in memory.
-    pub state_bytes: Option<u64>,
-    /// The filter that currently selects which messages the node logs, such as `info,aspen_transport=debug`.
-    pub log_filter: String,
-    /// The node's network path to each other node.
-    pub peers: Vec<PeerPath>,
-    /// The URLs that the node advertises to clients: its setting `advertise_client_urls`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub client_urls: Vec<String>,
-    /// Settings and measurements of the node that the choice of a leader and `aspen doctor` depend on. Absent
-    /// if the node runs an older version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub vitals: Option<NodeVitals>,
-}
-
-/// The default of the setting `leader_priority`. It also applies to a node whose version lacks that setting.
+/// The default of the setting `leader_priority`.
 pub const LEADER_PRIORITY_DEFAULT: u32 = 1;
-
-/// Settings and measurements of a node that other members act on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeVitals {
-    /// The node's setting `leader_priority`, which ranks it in the choice of a leader.
-    pub leader_priority: u32,
-    /// Whether the node has been asked to stop. It still serves while it finishes its requests.
-    pub is_stopping: bool,
-    /// The node's progress in a coordinated restart, in which members restart one after another. Absent
-    /// unless it was asked for such a restart.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restart: Option<RestartTurn>,
-    /// The node's setting `serve_relay`. Present if the node runs a relay server.
-    pub serve_relay: Option<String>,
-    /// The node's wall-clock time when it made the report, in milliseconds since 1970.
-    pub clock_ms: u64,
-    /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
-    pub fsync_us: Option<u64>,
-    /// How far the node's applied state lags behind the leader, in milliseconds. The lag starts when the
-    /// state was last known to be current. It ends when a majority last confirmed the leader, as far as the
-    /// node has heard.
-    #[serde(default)]
-    pub lag_ms: u64,
-    /// What the node's settings say about its machine and the cluster's intended members. Absent if the node
-    /// runs an older version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<Declaration>,
-    /// The problems that only this node can see. On the leader, they include the membership changes that it
-    /// is making or waiting to make.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub findings: Vec<Finding>,
-}
 
 /// A member's progress in a coordinated restart, in which members restart one after another. The variant
 /// names are sent as JSON, and must stay stable.
@@ -156,15 +52,6 @@ pub enum RestartTurn {
     Claimed,
 }
 
-impl NodeReport {
-    /// Sets `lag_entries` to the number of log entries up to the index `committed` that the node has not
-    /// applied. Pass the highest committed index that any node knows.
-    pub fn count_lag_from(&mut self, committed: Option<u64>) {
-        let behind = |index: Option<u64>| index.map_or(0, |index| index + 1);
-        self.lag_entries = behind(committed).saturating_sub(behind(self.applied_index));
-    }
-}
-
 /// Whether the network path from one node to another is direct or relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -176,7 +63,8 @@ pub enum PathType {
 }
 
 /// The network path from one node to another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PeerPath {
     /// The other node.
     pub node_id: NodeId,
@@ -189,38 +77,6 @@ pub struct PeerPath {
     /// Why the last attempt to connect failed, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-}
-
-/// A member as another node sees it: either the member's own report, or the reason why there is none.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeView {
-    /// The member.
-    pub node_id: NodeId,
-    /// False if the member could not be reached to ask for its report. It can be true although `report` is
-    /// absent, for example if the member answered with an error.
-    pub reachable: bool,
-    /// When the member was last known to be reachable, in milliseconds since 1970. If it never was, this is
-    /// when this process began trying to reach it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unreachable_since_ms: Option<u64>,
-    /// Why there is no report.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
-    /// The member's own report.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub report: Option<NodeReport>,
-}
-
-/// The cluster as one node sees it, with each member's own report.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterOverview {
-    /// The cluster as the answering node sees it.
-    #[serde(flatten)]
-    pub status: ClusterStatus,
-    /// Each member's own report, or the reason why there is none, ordered by node ID. Empty in the answer of
-    /// an older node.
-    #[serde(default)]
-    pub nodes: Vec<NodeView>,
 }
 
 /// A snapshot was made.
@@ -433,22 +289,6 @@ fn leader_hint(leader: Option<NodeId>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lag_counts_from_the_newest_entry_that_is_known_anywhere() {
-        let text = r#"{"version":"1","uptime_s":1,"state":"serving","detail":"","role":"follower","term":1,
-            "leader":1,"revision":1,"last_log_index":9,"committed_index":7,"applied_index":7,
-            "snapshot_index":null,"lag_entries":0,"disk":null,"state_bytes":null,"log_filter":"info",
-            "peers":[],"a field of a newer version":1}"#;
-        let mut report: NodeReport = serde_json::from_str(text).unwrap();
-        report.count_lag_from(Some(12));
-        assert_eq!(report.lag_entries, 5);
-        report.count_lag_from(Some(3));
-        assert_eq!(report.lag_entries, 0, "the others know less");
-        report.applied_index = None;
-        report.count_lag_from(Some(0));
-        assert_eq!(report.lag_entries, 1);
-    }
 
     #[test]
     fn a_request_that_is_not_known_is_an_error_and_no_panic() {

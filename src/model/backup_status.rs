@@ -22,23 +22,3 @@ impl BackupStatus {
         Self { now_ms, last_backup_ms, chain_restorable_ms }
     }
 }
-
-/// An API reply of type `T`, extended with a field `backups` that holds the cluster's backup status.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct WithBackups<T> {
-    /// The reply itself. In JSON, its fields appear at the top level, beside `backups`.
-    #[serde(flatten)]
-    pub reply: T,
-    /// The status of the backups. It is absent if the node runs an older version, belongs to no cluster, or
-    /// uses the backend `hiqlite`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backups: Option<BackupStatus>,
-}
-
-impl<T> WithBackups<T> {
-    /// Adds the status to a reply.
-    pub fn new(reply: T, backups: Option<BackupStatus>) -> Self {
-        Self { reply, backups }
-    }
-}

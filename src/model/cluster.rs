@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::explanation::Explanation;
 use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PendingUpgrade, PublicKey, Revision};
 
 /// The node ID, public key and addresses that are needed to contact a node. A node's ticket is a string that
@@ -20,7 +21,7 @@ pub struct Peer {
 }
 
 /// A member's role in Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// Voter that leads.
@@ -30,6 +31,7 @@ pub enum Role {
     /// Voter that campaigns for the leadership.
     Candidate,
     /// Replicates without a vote.
+    #[default]
     Learner,
 }
 
@@ -45,10 +47,11 @@ impl fmt::Display for Role {
 }
 
 /// Whether a node is serving, or why it is not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// The node belongs to no cluster yet. It waits for `init`, or for a leader to add it.
+    #[default]
     WaitingForInit,
     /// The node has just started, and is replaying its log.
     Recovering,
@@ -143,7 +146,8 @@ pub struct BackendAddresses {
 }
 
 /// One member as another node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Member {
     /// Its id.
     pub node_id: NodeId,
@@ -200,8 +204,9 @@ pub struct LeaderView {
     pub members: Vec<MemberProgress>,
 }
 
-/// The cluster as one node sees it. [`Status`](crate::status::Status) adds the fields of later releases.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The cluster as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ClusterStatus {
     /// The answering node.
     pub node_id: NodeId,
@@ -244,6 +249,17 @@ pub struct ClusterStatus {
     pub disk: Option<DiskStatus>,
     /// All members, ordered by node ID.
     pub members: Vec<Member>,
+    /// The parts of the text in `detail`.
+    #[serde(default)]
+    pub explanation: Explanation,
+}
+
+impl ClusterStatus {
+    /// Sets `explanation`, and makes `detail` its text.
+    pub fn set_explanation(&mut self, explanation: Explanation) {
+        self.detail = explanation.to_string();
+        self.explanation = explanation;
+    }
 }
 
 /// A change to who belongs to the cluster and who votes.

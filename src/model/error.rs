@@ -380,7 +380,17 @@ pub enum KvError {
     },
 }
 
+/// Begins the `reason` of a `KvError::NoQuorum` of the backend `hiqlite`, for which `KvError::action` has its
+/// own advice. Members exchange that variant in postcard, so it cannot get a field for the backend.
+const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
+
 impl KvError {
+    /// Builds the [`Self::NoQuorum`] error for a node that cannot reach its Hiqlite cluster, or finds no
+    /// leader there.
+    pub fn hiqlite_unavailable(waited_ms: u64, reason: &str) -> Self {
+        Self::NoQuorum { waited_ms, reason: format!("{HIQLITE_UNAVAILABLE}{reason}") }
+    }
+
     /// The error's stable name, for programs.
     pub fn code(&self) -> &'static str {
         match self {
@@ -452,7 +462,7 @@ impl KvError {
             Self::Compacted { .. } => "use a newer revision",
             Self::FutureRevision { .. } => "use a revision that exists",
             Self::NotLeader { .. } => "send the request to the leader, or try again",
-            Self::NoQuorum { .. } if self.is_hiqlite_unavailable() => {
+            Self::NoQuorum { reason, .. } if reason.starts_with(HIQLITE_UNAVAILABLE) => {
                 "check that a majority of Hiqlite's voters is running and reachable, and that all nodes agree on hiqlite.tls and the secrets"
             }
             Self::NoQuorum { .. } => {

@@ -20,18 +20,16 @@ mod cluster_error;
 #[doc(hidden)]
 pub mod code;
 mod declaration;
-mod diagnosis;
 #[doc(hidden)]
 pub mod duration;
 mod error;
-mod finding;
+mod explanation;
 mod join;
 pub mod json;
 pub mod limits;
 pub mod messages;
 mod node;
 mod range;
-mod release;
 mod requests;
 mod restore;
 mod restore_id;
@@ -53,21 +51,19 @@ pub use self::join::{
 pub use self::restore_id::RestoreId;
 pub use activity::{Activity, ActivitySample};
 pub use agent::{
-    AgentError, AgentReply, AgentRequest, ClusterOverview, Election, FilesCompacted, LEADER_PRIORITY_DEFAULT,
-    LogFilterSet, NodeReport, NodeView, NodeVitals, PathType, PeerPath, RestartTurn, SnapshotMade,
+    AgentError, AgentRequest, Election, FilesCompacted, LEADER_PRIORITY_DEFAULT, LogFilterSet, PathType,
+    PeerPath, RestartTurn, SnapshotMade,
 };
 pub use auth::ROOT;
 pub use author::{Author, AuthorKind};
-pub use backup_status::{BackupStatus, WithBackups};
+pub use backup_status::BackupStatus;
 pub use cluster::{
     BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,
     MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
 pub use declaration::{Declaration, Listed, UsersReport};
-pub use diagnosis::{Diagnosis, Loss, MemberCheck};
 pub use error::{KvError, LeaderHint};
-pub use finding::{Finding, Severity};
 pub use messages::aspen::{
     Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupCatalog, BackupLease,
     BackupTotals, Client, ClientRedemption, ClientRevocation, DepartureChange, HistoryPurge,
@@ -91,5 +87,6 @@ pub use range::{KeyRange, ReadReply, ReplyShare, Staleness, next_key};
 pub use requests::WriteReply;
 pub use restore::{BackupOrigin, ensure_reached};
 pub use revision::{Revision, signed};
+pub use status::diagnosis::Severity;
 pub use upgrade::{PendingUpgrade, RollbackTerms, WindowTimer};
 pub use version::ClusterVersion;

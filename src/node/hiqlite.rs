@@ -495,7 +495,7 @@ fn banner(
         login: None,
         data_dir: data_dir.to_owned(),
         in_memory: false,
-        status: cluster.status().base,
+        status: cluster.status(),
         makes_no_cluster: node_id != NodeId(1) || *mode == HiqliteMode::Remote,
         hiqlite: Some(backend),
     }

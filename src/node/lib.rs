@@ -343,7 +343,7 @@ impl Node {
             tls_settings,
             auto_tls_secret: config.cluster_secret_path().filter(|_| config.auto_tls),
             data_dir: data_dir.path().to_owned(),
-            status: self.running.cluster.status().base,
+            status: self.running.cluster.status(),
             in_memory: config.storage == Storage::Memory,
             makes_no_cluster: founders.is_some() || ticket.is_some(),
             hiqlite: None,

@@ -89,7 +89,7 @@ impl Readiness {
     pub async fn wait(self) -> Result<(), String> {
         while self.check().await.is_err() {
             if let Some(api) = self.api().filter(|api| api.standing() == Standing::Removed) {
-                return Err(api.cluster.status().base.detail);
+                return Err(api.cluster.status().detail);
             }
             sleep(Duration::from_millis(PAUSE_MS)).await;
         }
@@ -108,7 +108,7 @@ impl Readiness {
         };
         let status = api.cluster.status();
         if !api.is_healthy(status.state) || api.cluster.awaits_vote() {
-            return Err(status.base.detail);
+            return Err(status.detail);
         }
         if api.access.awaits_users() || api.access.awaits_auth() {
             return Err("its declared users, roles or auth_enabled are not in force yet".to_owned());

@@ -73,7 +73,7 @@ impl Ports {
     /// stopped.
     pub fn standing(&self) -> Option<(Standing, bool, String)> {
         let api = self.readiness.api()?;
-        let status = api.cluster.status().base;
+        let status = api.cluster.status();
         Some((api.standing(), api.is_ready(status.state), status.detail))
     }
 

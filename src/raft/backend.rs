@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use aspen_model::json::{FinalizedForm, TopForm, TopReplyForm};
-use aspen_model::status::{AgentReply, Diagnosis, MemberView, Status};
+use aspen_model::status::{AgentReply, Diagnosis, MemberView};
 use aspen_model::{
     AgentError, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, KvError,
     MembershipChange, MembershipChanged, NodeId, OutstandingTicket, Peer, RangeRequest, ReadReply,
@@ -61,7 +61,7 @@ pub trait ClusterController: Send + Sync + 'static {
 
     /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other
     /// node.
-    fn status(&self) -> Status;
+    fn status(&self) -> ClusterStatus;
 
     /// Whether this node is still waiting for its promotion to voter to be committed. Also true while it does
     /// not know yet whether it will become a voter.

@@ -13,8 +13,8 @@ use aspen_model::json::{
 };
 use aspen_model::status::{MemberReport, Overview};
 use aspen_model::{
-    ClusterOverview, ClusterStatus, KvError, MembershipChanged, NodeReport, PutRequest, RangeRequest,
-    RangeResponse, Reply, Request, Revision, WithBackups,
+    ClusterStatus, KvError, MembershipChanged, PutRequest, RangeRequest, RangeResponse, Reply, Request,
+    Revision,
 };
 pub use aspen_store::fuzz::Seeds;
 use aspen_store::fuzz::Store;
@@ -71,8 +71,8 @@ pub fn http_body(input: &[u8]) -> bool {
         b'E' => form::<ErrorForm>(json).is_some(),
         b'H' => form::<HealthForm>(json).is_some(),
         b'C' => form::<ClusterStatus>(json).is_some(),
-        b'O' => form::<WithBackups<ClusterOverview>>(json).is_some() & form::<Overview>(json).is_some(),
-        b'N' => form::<NodeReport>(json).is_some() & form::<MemberReport>(json).is_some(),
+        b'O' => form::<Overview>(json).is_some(),
+        b'N' => form::<MemberReport>(json).is_some(),
         b'M' => form::<MembershipChanged>(json).is_some(),
         b'D' => form::<LeaderForm>(json).is_some(),
         b'P' => form::<PeersForm>(json).is_some(),

@@ -19,8 +19,8 @@ mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::status::{Diagnosis, MemberView};
-use aspen_model::{ClusterStatus, Loss, Member, MemberCheck, NodeId, NodeReport, Severity};
+use aspen_model::status::{Diagnosis, Loss, MemberCheck, MemberReport, MemberView};
+use aspen_model::{ClusterStatus, Member, NodeId, Severity};
 use aspen_raft::clock_offset::ClockOffset;
 
 pub use self::clocks::CERTIFICATE_CLOCK_ERROR_MAX_S;
@@ -59,10 +59,12 @@ pub fn diagnose(
     let findings = findings::all(&named, own_report, &topology, setups, &fragile);
     let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
     let is_available = topology.has_working_quorum() && topology.has_leader();
-    let loss = |outage: Outage<'_>| Loss {
-        node_id: outage.node,
-        relay: outage.relay.map(str::to_owned),
-        is_survived: topology.has_quorum(outage),
+    let loss = |outage: Outage<'_>| {
+        let mut loss = Loss::default();
+        loss.node_id = outage.node;
+        loss.relay = outage.relay.map(str::to_owned);
+        loss.is_survived = topology.has_quorum(outage);
+        loss
     };
     let losses: Vec<Loss> = topology.outages().into_iter().map(loss).collect();
     diagnosis.is_available = is_available;
@@ -79,30 +81,23 @@ pub fn diagnose(
     diagnosis
 }
 
-/// Converts a member's `ClusterStatus` to a `NodeReport`. `version` is set to this build's version, and the
+/// Converts a member's `ClusterStatus` to a `MemberReport`. `version` is set to this build's version, and the
 /// other fields that the status lacks are left empty or zero.
-pub fn report_of(status: ClusterStatus) -> NodeReport {
-    NodeReport {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        uptime_s: 0,
-        state: status.state,
-        detail: status.detail,
-        role: status.role,
-        term: status.term,
-        leader: status.leader,
-        revision: status.revision,
-        last_log_index: status.last_log_index,
-        committed_index: status.committed_index,
-        applied_index: status.applied_index,
-        snapshot_index: status.snapshot_index,
-        lag_entries: 0,
-        disk: status.disk,
-        state_bytes: None,
-        log_filter: String::new(),
-        peers: Vec::new(),
-        client_urls: Vec::new(),
-        vitals: None,
-    }
+pub fn report_of(status: ClusterStatus) -> MemberReport {
+    let mut report = MemberReport::default();
+    report.version = env!("CARGO_PKG_VERSION").to_owned();
+    report.state = status.state;
+    report.detail = status.detail;
+    report.role = status.role;
+    report.term = status.term;
+    report.leader = status.leader;
+    report.revision = status.revision;
+    report.last_log_index = status.last_log_index;
+    report.committed_index = status.committed_index;
+    report.applied_index = status.applied_index;
+    report.snapshot_index = status.snapshot_index;
+    report.disk = status.disk;
+    report
 }
 
 fn summary(topology: &Topology<'_>, fragile: &[Fragile<'_>]) -> String {
@@ -126,16 +121,16 @@ fn summary(topology: &Topology<'_>, fragile: &[Fragile<'_>]) -> String {
 fn check(node: &Node<'_>, members: &[Member]) -> MemberCheck {
     let paths = node.report.iter().flat_map(|report| &report.peers);
     let paths = paths.filter(|path| members.iter().any(|member| member.node_id == path.node_id));
-    MemberCheck {
-        node_id: node.id(),
-        name: node.member.name.clone(),
-        role: node.member.role,
-        is_healthy: node.fault().is_none(),
-        version: node.report.map(|report| report.version.clone()),
-        leader_priority: node.vitals().map(|vitals| vitals.leader_priority),
-        serve_relay: node.serve_relay().map(str::to_owned),
-        clock_offset_ms: node.clock.map(|clock| clock.ahead_ms),
-        fsync_us: node.vitals().and_then(|vitals| vitals.fsync_us),
-        paths: paths.cloned().collect(),
-    }
+    let mut check = MemberCheck::default();
+    check.node_id = node.id();
+    check.name = node.member.name.clone();
+    check.role = node.member.role;
+    check.is_healthy = node.fault().is_none();
+    check.version = node.report.map(|report| report.version.clone());
+    check.leader_priority = node.vitals().map(|vitals| vitals.leader_priority);
+    check.serve_relay = node.serve_relay().map(str::to_owned);
+    check.clock_offset_ms = node.clock.map(|clock| clock.ahead_ms);
+    check.fsync_us = node.vitals().and_then(|vitals| vitals.fsync_us);
+    check.paths = paths.cloned().collect();
+    check
 }

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::json::FinalizedForm;
-use aspen_model::status::Status;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, ClusterVersion, KvError, MembershipChange, MembershipChanged,
     NodeId, OutstandingTicket, Peer, SecretHash, TicketId, limits,
@@ -131,14 +130,14 @@ impl RaftCluster {
             // status instead, which says what the node waits for.
             if let Err(error) = self.state.await_linearizable(deadline()).await {
                 tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
-                return Ok(self.status().base);
+                return Ok(self.status());
             }
             // Record the ID of this first member's data directory in the replicated state, before any other
             // voter joins.
             let admissions = &self.state.router.reconfiguration.admissions;
             admissions.note_members().await;
             version::raise(admissions).await;
-            Ok(self.status().base)
+            Ok(self.status())
         })
     }
 
@@ -358,7 +357,7 @@ impl ClusterController for RaftCluster {
         })
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> ClusterStatus {
         status::status(&self.replica, &self.state.router.views, &self.metadata, self.founding.as_ref())
     }
 

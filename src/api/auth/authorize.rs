@@ -82,7 +82,7 @@ impl Shared {
     pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut MemberReport>) {
         let mut checks: Vec<&mut Option<u16>> = Vec::new();
         for report in reports {
-            let declaration = report.vitals.as_mut().and_then(|vitals| vitals.base.declaration.as_mut());
+            let declaration = report.vitals.declaration.as_mut();
             checks.extend(declaration.map(|it| &mut it.secret_check).filter(|check| check.is_some()));
         }
         // The operator check looks up the Unix user of a local connection, which takes milliseconds. So skip

@@ -14,7 +14,7 @@ export function clusterPage({ signal, onCluster }) {
   const [picture, list] = [h("section", { class: "card topology" }, empty("Loading…")), card()];
   const [activity, doctor] = [activityPlots(signal), doctorNotice()];
   onCluster((cluster) => {
-    const members = cluster.members.map((member) => withRelease(cluster, member));
+    const { members } = cluster;
     update(id, cluster.cluster_id && code(cluster.cluster_id));
     update(figures, figureCards(summary(cluster)));
     update(picture, cardTitle("Topology"), members.length ? diagram(members) : empty("There are no members yet."));
@@ -28,12 +28,6 @@ export function clusterPage({ signal, onCluster }) {
   });
   const overview = h("div", { class: "overview" }, picture, activity.view);
   return [heading("Cluster", id, doctor.health), doctor.view, figures, overview, list];
-}
-
-/** Two later releases also report 0.1.0: see src/model/release.rs. */
-function withRelease(cluster, member) {
-  if (!cluster.cluster_version || member.report?.version !== "0.1.0") return member;
-  return { ...member, report: { ...member.report, version: member.report.vitals ? "0.1.2" : "0.1.1" } };
 }
 
 function summary({ members, revision, term, backups }) {

@@ -82,19 +82,12 @@ mod tests {
     use super::*;
 
     fn member(id: u64, listens: &str, ips: &[&str]) -> Member {
-        Member {
-            node_id: NodeId(id),
-            role: Role::Follower,
-            public_key: None,
-            addresses: ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 4601)).collect(),
-            relay_url: None,
-            http_addr: Some(listens.parse().unwrap()),
-            backend: None,
-            matched_index: None,
-            last_heard_ms: None,
-            supports_version: None,
-            name: None,
-        }
+        let mut member = Member::default();
+        member.node_id = NodeId(id);
+        member.role = Role::Follower;
+        member.addresses = ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 4601)).collect();
+        member.http_addr = Some(listens.parse().unwrap());
+        member
     }
 
     #[test]

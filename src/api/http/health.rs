@@ -26,7 +26,7 @@ pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
 /// `serializable=true`, which etcd's liveness probes send, a node also passes while it has no leader, catches
 /// up, or is in a separate cluster, because a restart would not help.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
-    let form = HealthForm::from(&shared.api.cluster.status().base);
+    let form = HealthForm::from(&shared.api.cluster.status());
     let healthy = shared.api.is_healthy(form.state);
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
     let passes = healthy

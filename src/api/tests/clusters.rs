@@ -1,13 +1,19 @@
 //! Which cluster answers, and requests that are meant for another one.
 
 use aspen_client::cluster_header::ClusterHeader;
-use aspen_model::{ClusterId, ClusterStatus};
+use aspen_model::ClusterId;
 
 use super::*;
 
+fn member_of(cluster_id: Option<ClusterId>) -> FakeCluster {
+    let mut status = status(NodeState::Serving);
+    status.cluster_id = cluster_id;
+    FakeCluster(status.into())
+}
+
 /// A router of a node of this cluster, or of none.
 fn api_of(cluster_id: Option<ClusterId>, kv: FakeStore) -> Router {
-    let cluster = Arc::new(FakeCluster(ClusterStatus { cluster_id, ..status(NodeState::Serving) }.into()));
+    let cluster = Arc::new(member_of(cluster_id));
     router(ApiState { cluster, ..state(kv) })
 }
 
@@ -55,8 +61,7 @@ async fn answers_say_which_cluster_they_are_of_errors_too_and_open_probes_do_not
 #[tokio::test]
 async fn who_is_not_let_in_learns_of_no_cluster() {
     let own = Some(ClusterId::random());
-    let cluster =
-        Arc::new(FakeCluster(ClusterStatus { cluster_id: own, ..status(NodeState::Serving) }.into()));
+    let cluster = Arc::new(member_of(own));
     let asks = router(ApiState { access: with_token(), cluster, ..state(FakeStore::default()) });
     assert_eq!(seen(&asks, get("/cluster")).await, (401, None));
     let other = meant_for(&ClusterId::random().to_string(), get("/cluster"));
@@ -105,8 +110,7 @@ async fn node_without_a_cluster_takes_requests_for_any_and_says_none() {
 #[tokio::test]
 async fn cluster_that_a_node_comes_to_is_said_from_then_on() {
     let (own_cluster, own) = (OwnCluster::default(), ClusterId::random());
-    let of = |cluster_id| FakeCluster(ClusterStatus { cluster_id, ..status(NodeState::Serving) }.into());
-    assert_eq!(own_cluster.header(&of(None)), None);
-    assert_eq!(own_cluster.header(&of(Some(own))).unwrap(), own.to_string());
-    assert_eq!(own_cluster.header(&of(None)).unwrap(), own.to_string(), "it is not asked for again");
+    assert_eq!(own_cluster.header(&member_of(None)), None);
+    assert_eq!(own_cluster.header(&member_of(Some(own))).unwrap(), own.to_string());
+    assert_eq!(own_cluster.header(&member_of(None)).unwrap(), own.to_string(), "it is not asked for again");
 }

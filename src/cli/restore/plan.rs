@@ -6,7 +6,7 @@
 
 use aspen_client::KvClient;
 use aspen_model::json::{AuditRecordForm, RestoreReportForm};
-use aspen_model::{BackupCatalog, BackupOrigin, ClusterId};
+use aspen_model::{AuditRecord, BackupCatalog, BackupOrigin, ClusterId};
 use aspen_store::copies::backup::BackupHeader;
 
 use crate::args::{RestoreArgs, RestoreUsers};
@@ -181,10 +181,35 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
     match client.audit(usize::MAX).await {
         Ok(audit) => {
             let mut later = audit.records.iter().filter(|record| record.at_ms >= origin.created_ms);
-            Ok(later.any(AuditRecordForm::is_recovery_with_unrelated_id))
+            Ok(later.any(is_recovery_with_unrelated_id))
         }
         Err(error) if error.is_unavailable() => Err(error.into()),
         // Treat any other error as "no such recovery", because early releases have no audit log.
         Err(_) => Ok(false),
+    }
+}
+
+/// Whether `record` is that of a recovery that gave the cluster an ID unrelated to its old one. Releases up
+/// to 0.1.3 did that, and the records that they stored show it only by their text.
+fn is_recovery_with_unrelated_id(record: &AuditRecordForm) -> bool {
+    record.action == AuditRecord::RECOVER
+        && record.detail == format!("forced a new cluster of node {} alone", record.node_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::NodeId;
+
+    use super::*;
+
+    /// The texts are those of `recover.rs` in releases 0.1.1 to 0.1.3, and in the later ones.
+    #[test]
+    fn only_a_recovery_by_an_early_release_has_an_unrelated_id() {
+        let is_unrelated = |action, detail| {
+            is_recovery_with_unrelated_id(&AuditRecord::begin(NodeId(1), "", action, detail).into())
+        };
+        assert!(is_unrelated("recover", "forced a new cluster of node 1 alone"));
+        assert!(!is_unrelated("recover", "forced a new cluster of node 1 alone, with a related ID"));
+        assert!(!is_unrelated("user add", "forced a new cluster of node 1 alone"));
     }
 }

@@ -1,4 +1,4 @@
-//! The roles and versions that the commands show for members.
+//! The roles and states that the commands show for members.
 
 use serde_json::{Value as Json, json};
 
@@ -6,10 +6,7 @@ use super::{cluster, run_on};
 
 async fn printed(reply: &Json, args: &[&str]) -> String {
     let reply = reply.clone();
-    let answer = move |path: &str, _: &Json| match path {
-        "/nodes/1" => (200, reply["nodes"][0]["report"].clone()),
-        _ => (200, reply.clone()),
-    };
+    let answer = move |_: &str, _: &Json| (200, reply.clone());
     let run = run_on(answer, args, b"").await;
     run.stdout.split_whitespace().collect::<Vec<_>>().join(" ") + &run.stderr
 }
@@ -43,38 +40,15 @@ async fn a_wildcard_is_not_shown_as_the_client_address_of_a_member() {
     assert!(text.contains(" 10.0.0.1:4600 "), "{text}");
 }
 
-#[tokio::test]
-async fn releases_that_report_the_same_version_are_distinguished_except_in_json() {
-    let vitals = json!({"leader_priority": 1, "is_stopping": false, "clock_ms": 0});
-    for (reported, cluster_version, vitals, shown) in [
-        ("0.1.0", None, None, "0.1.0"),
-        ("0.1.0", Some(1), None, "0.1.1"),
-        ("0.1.0", Some(1), Some(&vitals), "0.1.2"),
-        ("0.1.3", Some(3), Some(&vitals), "0.1.3"),
-    ] {
-        let mut reply = cluster(&["leader"], "serving");
-        reply["cluster_version"] = json!(cluster_version);
-        reply["nodes"] = json!([{"node_id": 1, "reachable": true, "report": {
-            "version": reported, "uptime_s": 5, "state": "serving", "detail": "", "role": "leader", "term": 1,
-            "revision": 7, "lag_entries": 0, "log_filter": "info", "peers": [], "vitals": vitals
-        }}]);
-        for args in [&["status"][..], &["node", "show", "1"]] {
-            let text = printed(&reply, args).await;
-            assert!(text.contains(shown), "{args:?}: {text}");
-            let json = printed(&reply, &[&["--json"], args].concat()).await;
-            assert!(json.contains(&format!(r#""version":"{reported}""#)), "{args:?}: {json}");
-        }
-    }
-}
-
 /// The status of node 1 of three, which Raft calls the leader. Node 3 is down.
 fn with_a_member_down(state: &str) -> Json {
     let mut reply = cluster(&["leader", "follower", "follower"], state);
     reply["detail"] = json!("a cause; a remark");
+    reply["explanation"] = json!({"summary": "a cause", "remarks": ["a remark"]});
     let report = json!({
         "version": "1.2.3", "uptime_s": 5, "state": state, "detail": "", "role": "leader", "term": 1, "revision": 7,
         "lag_entries": 0, "log_filter": "info", "peers": [], "disk": {"state": "well", "sync_ms": 0},
-        "vitals": {"leader_priority": 1, "is_stopping": false, "clock_ms": 0, "findings": [
+        "vitals": {"leader_priority": 1, "is_stopping": false, "clock_ms": 0, "lag_ms": 0, "findings": [
             {"severity": "critical", "code": "any", "message": "a finding", "action": "a remedy"}
         ]}
     });
@@ -104,6 +78,7 @@ async fn status_begins_with_the_lost_members_and_what_to_do() {
 async fn a_node_that_is_kept_out_of_its_cluster_does_not_blame_the_others() {
     let mut reply = with_a_member_down("no_leader");
     reply["detail"] = json!("a finding; a remedy");
+    reply["explanation"] = json!({"summary": "a finding", "action": "a remedy"});
     reply["nodes"][0]["report"]["vitals"]["findings"][0]["code"] = json!("node_diverged");
     let text = printed(&reply, &["status"]).await;
     assert!(text.contains("(a finding; a remedy)") && !text.contains("warning"), "{text}");

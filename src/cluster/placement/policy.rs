@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use aspen_model::status::{MemberReport, MemberView};
-use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeState};
+use aspen_model::{NodeId, NodeState};
 
 /// How long a voter must have been fit to lead before it gets the leadership. This keeps the leadership away
 /// from a node that crashes soon after each start.
@@ -52,7 +52,7 @@ impl Poll<'_> {
     pub fn is_urgent(&self) -> bool {
         self.report_of(self.leader).is_none_or(|own| {
             let is_voter_missing = || self.voters.iter().any(|voter| self.report_of(*voter).is_none());
-            self.above(own).next().is_some() || priority(own) == 0 && is_voter_missing()
+            self.above(own).next().is_some() || own.vitals.leader_priority == 0 && is_voter_missing()
         })
     }
 
@@ -63,9 +63,9 @@ impl Poll<'_> {
     /// Returns the voters whose `leader_priority` is higher than the leader's, with their reports. `own` is
     /// the leader's report.
     fn above(&self, own: &MemberReport) -> impl Iterator<Item = (NodeId, &MemberReport)> {
-        let own = priority(own);
+        let own = own.vitals.leader_priority;
         let reports = self.voters.iter().filter_map(|voter| Some((*voter, self.report_of(*voter)?)));
-        reports.filter(move |(_, report)| priority(report) > own)
+        reports.filter(move |(_, report)| report.vitals.leader_priority > own)
     }
 
     /// Whether the voter that sent `report` could lead now. Among other conditions, it must have applied
@@ -78,17 +78,9 @@ impl Poll<'_> {
             && (report.term, report.leader) == (self.term, Some(self.leader))
             && report.applied_index >= committed
             && report.disk.is_none_or(|disk| disk.state.may_lead())
-            && !is_stopping(report)
+            && !report.vitals.is_stopping
             && reached > self.voters.len() / 2
     }
-}
-
-fn priority(report: &MemberReport) -> u32 {
-    report.vitals.as_ref().map_or(LEADER_PRIORITY_DEFAULT, |vitals| vitals.leader_priority)
-}
-
-fn is_stopping(report: &MemberReport) -> bool {
-    report.vitals.as_ref().is_some_and(|vitals| vitals.is_stopping)
 }
 
 /// Decides when to transfer the leadership and to which voter, based on earlier polls of the members and
@@ -122,20 +114,25 @@ impl Policy {
         let before = std::mem::take(&mut self.fit_since);
         // Choose no successor if this leader is stopping, because its shutdown transfers the leadership
         // anyway.
-        let own = poll.report_of(poll.leader).filter(|own| !is_stopping(own))?;
+        let own = poll.report_of(poll.leader).filter(|own| !own.vitals.is_stopping)?;
         let committed = std::mem::replace(&mut self.committed, own.committed_index);
         let fit: Vec<_> = poll.above(own).filter(|(_, report)| poll.is_fit(report, committed)).collect();
         self.fit_since = fit.iter().map(|(id, _)| (*id, before.get(id).copied().unwrap_or(now))).collect();
 
-        let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
-        let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
+        let steady = Duration::from_millis(if own.vitals.leader_priority == 0 {
+            STEADY_AT_ZERO_MS
+        } else {
+            STEADY_MS
+        });
+        let allowed =
+            || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, own.vitals.leader_priority, now));
         // Consider only the voters with the highest priority, even if none of them has been fit for as long
         // as `steady` yet. Transferring to a lower-priority voter now would require a second transfer later.
-        let highest = allowed().map(|(_, report)| priority(report)).max()?;
+        let highest = allowed().map(|(_, report)| report.vitals.leader_priority).max()?;
         let successor = allowed().find(|(id, report)| {
             // The voter may have restarted between two polls, so cap `fit_for` at its uptime.
             let fit_for = (now - self.fit_since[id]).min(Duration::from_secs(report.uptime_s));
-            priority(report) == highest && fit_for >= steady
+            report.vitals.leader_priority == highest && fit_for >= steady
         });
         successor.map(|(id, _)| *id)
     }

@@ -7,7 +7,7 @@ use aspen_model::{
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_service::doctor::{Occupant, Quorum, Setup, diagnose};
 
-use crate::test_reports::{drop_vitals, findings, healthy, report, vitals};
+use crate::test_reports::{findings, healthy, report, vitals};
 
 mod nat;
 
@@ -28,18 +28,13 @@ struct Cluster {
 
 impl Cluster {
     fn new(voters: u8, learners: u8) -> Self {
-        let member = |id: u8| Member {
-            node_id: NodeId(id.into()),
-            role: if id <= voters { Role::Follower } else { Role::Learner },
-            public_key: Some(PublicKey([id; 32])),
-            addresses: vec![([192, 0, 2, id], 4601).into()],
-            relay_url: None,
-            http_addr: None,
-            backend: None,
-            matched_index: None,
-            last_heard_ms: None,
-            supports_version: None,
-            name: None,
+        let member = |id: u8| {
+            let mut member = Member::default();
+            member.node_id = NodeId(id.into());
+            member.role = if id <= voters { Role::Follower } else { Role::Learner };
+            member.public_key = Some(PublicKey([id; 32]));
+            member.addresses = vec![([192, 0, 2, id], 4601).into()];
+            member
         };
         let count = voters + learners;
         Self {
@@ -220,12 +215,6 @@ fn a_relay_fails_with_its_voter_unless_another_running_member_serves_one() {
     two_relays.expect(&[], &["relayed_path"]);
     two_relays.view(4).report = None;
     two_relays.expect(&["1"], &["relay_on_member", "member_down", "relayed_path"]);
-
-    let mut with_old_voter = behind_nat(1).serving(4, "192.0.2.4:4602");
-    with_old_voter.members[3].relay_url = two_relays.members[3].relay_url.clone();
-    drop_vitals(with_old_voter.view(3));
-    report(with_old_voter.view(3)).version = "0.1.0".to_owned();
-    with_old_voter.expect(&["1"], &["relay_on_member", "relayed_path", "versions_differ"]);
 }
 
 #[test]
@@ -267,19 +256,6 @@ fn clocks_disks_versions_and_priorities_are_notes() {
     report(cluster.view(3)).version = "1.1.0".to_owned();
     cluster.views.iter_mut().for_each(|view| vitals(view).leader_priority = 0);
     cluster.expect(&[], &["slow_disk", "versions_differ", "no_preferred_leader"]);
-}
-
-#[test]
-fn releases_that_report_the_same_version_are_distinguished() {
-    let mut cluster = Cluster::new(3, 0);
-    for (id, version) in [(1, "0.1.3"), (2, "0.1.0"), (3, "0.1.0")] {
-        report(cluster.view(id)).version = version.to_owned();
-    }
-    drop_vitals(cluster.view(3));
-    let Diagnosis { findings, members, .. } = cluster.diagnose();
-    let versions = "0.1.1 on 3; 0.1.2 on 2; 0.1.3 on 1";
-    assert!(findings.iter().any(|finding| finding.message.ends_with(versions)), "{findings:?}");
-    assert_eq!((members[1].release(), members[2].release()), (Some("0.1.2"), Some("0.1.1")));
 }
 
 #[test]

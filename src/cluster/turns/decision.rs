@@ -35,10 +35,10 @@ pub(super) enum Condition {
 impl Condition {
     pub fn of(report: Option<&MemberReport>, committed: Option<u64>) -> Self {
         let Some(report) = report else { return Self::Absent };
-        match report.vitals.as_ref().map(|vitals| (vitals.is_stopping, vitals.restart)) {
-            Some((true, _) | (_, Some(RestartTurn::Claimed))) => Self::Stopping,
+        match (report.vitals.is_stopping, report.vitals.restart) {
+            (true, _) | (_, Some(RestartTurn::Claimed)) => Self::Stopping,
             _ if report.state != NodeState::Serving || report.last_log_index < committed => Self::Behind,
-            Some((_, Some(RestartTurn::Waiting))) => Self::Waiting,
+            (_, Some(RestartTurn::Waiting)) => Self::Waiting,
             _ => Self::Serving,
         }
     }
@@ -94,7 +94,7 @@ pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
 /// Whether the member in `view` is restarting or waiting to restart, and its settings are valid. They count
 /// as valid unless the member rejected them at its last reload.
 pub(super) fn restarts_with_valid_settings(view: &MemberView) -> bool {
-    let Some(vitals) = view.report.as_ref().and_then(|report| report.vitals.as_ref()) else { return false };
+    let Some(MemberReport { vitals, .. }) = &view.report else { return false };
     vitals.restart.is_some() && vitals.findings.iter().all(|finding| finding.code != RELOAD_REFUSED)
 }
 
@@ -105,7 +105,7 @@ mod tests {
 
     use super::Condition::{Absent, Behind, Serving, Stopping, Waiting};
     use super::*;
-    use crate::test_reports::{drop_vitals, findings, healthy, vitals};
+    use crate::test_reports::{findings, healthy, vitals};
 
     /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for
     /// `unfit_s`.
@@ -157,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn a_report_shows_the_condition_also_without_vitals() {
+    fn a_report_shows_the_condition() {
         let view = &mut healthy(1)[0];
         for (turn, condition) in [(RestartTurn::Waiting, Waiting), (RestartTurn::Claimed, Stopping)] {
             vitals(view).restart = Some(turn);
             assert_eq!(Condition::of(view.report.as_ref(), Some(100)), condition);
         }
-        drop_vitals(view);
+        vitals(view).restart = None;
         assert_eq!(
             [100, 101].map(|index| Condition::of(view.report.as_ref(), Some(index))),
             [Serving, Behind]

@@ -199,18 +199,13 @@ mod tests {
     #[test]
     fn no_ticket_is_issued_for_a_barred_key_or_the_name_of_a_member_that_responds() {
         let (key, old) = (PublicKey([9; 32]), PublicKey([2; 32]));
-        let member = |last_heard_ms| Member {
-            node_id: NodeId(2),
-            role: Role::Follower,
-            public_key: Some(old),
-            addresses: Vec::new(),
-            relay_url: None,
-            http_addr: None,
-            backend: None,
-            matched_index: None,
-            last_heard_ms: Some(last_heard_ms),
-            supports_version: None,
-            name: None,
+        let member = |last_heard_ms| {
+            let mut member = Member::default();
+            member.node_id = NodeId(2);
+            member.role = Role::Follower;
+            member.public_key = Some(old);
+            member.last_heard_ms = Some(last_heard_ms);
+            member
         };
         let issue = |is_barred, last_heard_ms| {
             let claim = Claim { key, name: "b", holders: &[old], is_barred };

@@ -29,13 +29,12 @@ pub struct Condition {
 
 impl From<&MemberReport> for Report {
     fn from(report: &MemberReport) -> Self {
-        let vitals = report.vitals.as_ref();
         let condition = Condition {
             applied_index: Some(report.applied_index.unwrap_or(0)),
             disk: report.disk,
-            refuses_data: report.findings().iter().any(|finding| finding.code == NO_DISK_SPACE),
+            refuses_data: report.vitals.findings.iter().any(|finding| finding.code == NO_DISK_SPACE),
         };
-        Self { declaration: vitals.and_then(|it| it.declaration.clone()).unwrap_or_default(), condition }
+        Self { declaration: report.vitals.declaration.clone().unwrap_or_default(), condition }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupStatus, Loss, MemberCheck, NodeId, Severity};
+use crate::{BackupStatus, NodeId, PeerPath, Role};
 
 /// The result of checking a cluster from one of its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,9 +22,63 @@ pub struct Diagnosis {
     pub findings: Vec<Finding>,
     /// The measurements of each member, ordered by node ID.
     pub members: Vec<MemberCheck>,
-    /// The status of the backups. It is absent if the node runs an older version, or belongs to no cluster.
+    /// The status of the backups. It is absent if the node belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupStatus>,
+}
+
+/// What happens if one member or one relay fails.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The member that fails, together with any relay that it serves. Absent if only a relay fails.
+    pub node_id: Option<NodeId>,
+    /// The URL of the relay that fails. Absent if a member fails.
+    pub relay: Option<String>,
+    /// Whether a majority of the voters can still elect a leader and commit writes.
+    pub is_survived: bool,
+}
+
+/// What `aspen doctor` has measured of one member. The optional measurements are absent if the member did not
+/// answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemberCheck {
+    /// The member.
+    pub node_id: NodeId,
+    /// The member's role in Raft, as far as the node that ran the check knows.
+    pub role: Role,
+    /// Whether the member has answered, has caught up, and has a disk that accepts writes.
+    pub is_healthy: bool,
+    /// The version of Aspen that the member runs.
+    pub version: Option<String>,
+    /// The member's setting `leader_priority`, which ranks it in the choice of a leader.
+    pub leader_priority: Option<u32>,
+    /// The member's setting `serve_relay`. Present if the member runs a relay server.
+    pub serve_relay: Option<String>,
+    /// How far the member's clock is ahead of the clock of the node that ran the check, in milliseconds. The
+    /// value may be off by up to half a round trip.
+    pub clock_offset_ms: Option<i64>,
+    /// The moving average of its log's fsync time, in microseconds.
+    pub fsync_us: Option<u64>,
+    /// The member's network paths to the other members.
+    pub paths: Vec<PeerPath>,
+    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new
+    /// node ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// How urgent a finding is, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The cluster cannot serve, or its data is in doubt.
+    Critical,
+    /// The cluster needs attention, for example because it tolerates fewer failures than it should.
+    Warning,
+    /// The finding does not affect which failures the cluster survives.
+    Note,
 }
 
 /// A problem and its remedy.
@@ -39,8 +93,7 @@ pub struct Finding {
     pub message: String,
     /// What to do about it.
     pub action: String,
-    /// The members that a finding of the leader about a membership change concerns. Empty before release
-    /// 0.1.8.
+    /// The members that a finding of the leader about a membership change concerns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub node_ids: Vec<NodeId>,
 }

@@ -1,11 +1,12 @@
 //! The report that each member makes about itself, and sends to the others.
 
-use std::ops::Deref;
-
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
-use crate::{Activity, Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, NodeVitals, SnapshotMade};
+use crate::{
+    Activity, Declaration, DiskStatus, Election, FilesCompacted, LogFilterSet, NodeId, NodeState, PeerPath,
+    RestartTurn, Revision, Role, SnapshotMade,
+};
 
 /// A node's answer to an [`AgentRequest`](crate::AgentRequest). Each variant answers the request of the same
 /// name. It is sent between nodes as JSON, so the names must stay stable.
@@ -66,63 +67,86 @@ impl MemberView {
 }
 
 /// A member's status, as the member itself reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberReport {
-    /// The fields that cannot grow. Their `vitals` stays empty, because the next field takes its place.
-    #[serde(flatten)]
-    pub base: NodeReport,
-    /// Settings and measurements that other members act on. Absent if the node runs an older version.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub vitals: Option<Vitals>,
+    /// The version of Aspen that the node runs.
+    pub version: String,
+    /// Time since its process started, in seconds.
+    pub uptime_s: u64,
+    /// Whether the node is serving, or why it is not.
+    pub state: NodeState,
+    /// A human-readable description of the field `state`.
+    pub detail: String,
+    /// The node's role in Raft.
+    pub role: Role,
+    /// The node's current Raft term.
+    pub term: u64,
+    /// The leader that the node knows, if any. This is the node's own ID if it leads.
+    pub leader: Option<NodeId>,
+    /// The current revision of the key-value store on this node.
+    pub revision: Revision,
+    /// The index of the last entry in the node's Raft log.
+    pub last_log_index: Option<u64>,
+    /// The index of the last log entry that the node knows to be committed.
+    pub committed_index: Option<u64>,
+    /// The index of the last log entry that the node has applied.
+    pub applied_index: Option<u64>,
+    /// The index of the last log entry that the node's newest snapshot covers.
+    pub snapshot_index: Option<u64>,
+    /// The number of committed log entries that the node has not applied yet.
+    pub lag_entries: u64,
+    /// The status of its disk; absent if the node does not monitor its disk.
+    pub disk: Option<DiskStatus>,
+    /// The size of the node's key-value state on disk; absent if the state is in memory.
+    pub state_bytes: Option<u64>,
+    /// The filter that currently selects which messages the node logs, such as `info,aspen_transport=debug`.
+    pub log_filter: String,
+    /// The node's network path to each other node.
+    pub peers: Vec<PeerPath>,
+    /// The URLs that the node advertises to clients: its setting `advertise_client_urls`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_urls: Vec<String>,
+    /// Settings and measurements of the node that the choice of a leader and `aspen doctor` depend on.
+    pub vitals: Vitals,
 }
 
 impl MemberReport {
-    /// The problems that only this member can see.
-    pub fn findings(&self) -> &[Finding] {
-        self.vitals.as_ref().map_or(&[], |vitals| &vitals.findings)
-    }
-}
-
-impl From<NodeReport> for MemberReport {
-    fn from(mut base: NodeReport) -> Self {
-        Self { vitals: base.vitals.take().map(Vitals::from), base }
-    }
-}
-
-impl Deref for MemberReport {
-    type Target = NodeReport;
-
-    fn deref(&self) -> &NodeReport {
-        &self.base
+    /// Sets `lag_entries` to the number of log entries up to the index `committed` that the node has not
+    /// applied. Pass the highest committed index that any node knows.
+    pub fn count_lag_from(&mut self, committed: Option<u64>) {
+        let behind = |index: Option<u64>| index.map_or(0, |index| index + 1);
+        self.lag_entries = behind(committed).saturating_sub(behind(self.applied_index));
     }
 }
 
 /// Settings and measurements of a node that other members act on, and the problems that it has found.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Vitals {
-    /// The fields that cannot grow. Their `findings` stays empty, because the next field takes its place.
-    #[serde(flatten)]
-    pub base: NodeVitals,
+    /// The node's setting `leader_priority`, which ranks it in the choice of a leader.
+    pub leader_priority: u32,
+    /// Whether the node has been asked to stop. It still serves while it finishes its requests.
+    pub is_stopping: bool,
+    /// The node's progress in a coordinated restart, in which members restart one after another. Absent
+    /// unless it was asked for such a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<RestartTurn>,
+    /// The node's setting `serve_relay`. Present if the node runs a relay server.
+    pub serve_relay: Option<String>,
+    /// The node's wall-clock time when it made the report, in milliseconds since 1970.
+    pub clock_ms: u64,
+    /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
+    pub fsync_us: Option<u64>,
+    /// How far the node's applied state lags behind the leader, in milliseconds. The lag starts when the
+    /// state was last known to be current. It ends when a majority last confirmed the leader, as far as the
+    /// node has heard.
+    pub lag_ms: u64,
+    /// What the node's settings say about its machine and the cluster's intended members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<Declaration>,
     /// The problems that only this node can see. On the leader, they include the membership changes that it
     /// is making or waiting to make.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
-}
-
-impl From<NodeVitals> for Vitals {
-    fn from(mut base: NodeVitals) -> Self {
-        let findings =
-            base.findings.drain(..).map(|it| Finding::new(it.severity, &it.code, it.message, it.action));
-        Self { findings: findings.collect(), base }
-    }
-}
-
-impl Deref for Vitals {
-    type Target = NodeVitals;
-
-    fn deref(&self) -> &NodeVitals {
-        &self.base
-    }
 }

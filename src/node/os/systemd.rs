@@ -18,8 +18,7 @@ use std::{env, fs};
 
 use aspen_access::notify_socket::{self, NOTIFY_SOCKET};
 use aspen_client::printable;
-use aspen_model::NodeState;
-use aspen_model::status::Status;
+use aspen_model::{ClusterStatus, NodeState};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
@@ -75,7 +74,7 @@ pub(crate) fn still_starting(progress: &str) {
 
 /// Tells systemd that the node is ready, meaning that its ports are open and its tasks run. Also sends its
 /// status line.
-pub fn ready(status: &Status) {
+pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
 
@@ -200,9 +199,9 @@ impl Systemd {
 
 /// Builds the status line for `systemctl status`: the node's status text, plus its revision and how many
 /// committed entries it has yet to apply.
-fn status_line(status: &Status) -> String {
+fn status_line(status: &ClusterStatus) -> String {
     let behind = status.committed_index.unwrap_or(0).saturating_sub(status.applied_index.unwrap_or(0));
-    let mut explanation = status.explain();
+    let mut explanation = status.explanation.clone();
     if matches!(status.state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering) {
         explanation.append(&format!(", at revision {}", status.revision));
     }

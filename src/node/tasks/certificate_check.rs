@@ -46,7 +46,7 @@ impl CertificateCheck {
     /// warns.
     fn missing_addresses(&self) -> Option<(Severity, String)> {
         let status = self.cluster.status();
-        let own = status.base.members.into_iter().find(|member| member.node_id == status.base.node_id)?;
+        let own = status.members.into_iter().find(|member| member.node_id == status.node_id)?;
         let hosts = likely_hosts(self.listens_on, &own.addresses, own.name)?;
         let is_named = hosts.iter().any(|host| self.tls.is_valid_for(host));
         (!is_named).then(|| (Severity::Warning, format!("does not name {}", hosts.join(" or "))))

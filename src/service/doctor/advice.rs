@@ -56,8 +56,8 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let is_reported = |codes: &[&str]| {
         let reports = topology.nodes.iter().filter_map(|node| node.report);
         reports
-            .flat_map(|report| report.findings_about(id))
-            .any(|finding| codes.contains(&finding.code.as_str()))
+            .flat_map(|report| &report.vitals.findings)
+            .any(|finding| finding.node_ids.contains(&id) && codes.contains(&finding.code.as_str()))
     };
     if is_reported(&CHANGE_CODES) {
         return "follow the leader's finding about this member".to_owned();
@@ -94,19 +94,9 @@ mod tests {
     use crate::doctor::Quorum;
 
     fn advice_for(occupant: Option<Occupant>) -> String {
-        let member = Member {
-            node_id: NodeId(3),
-            role: Role::Follower,
-            public_key: None,
-            addresses: Vec::new(),
-            relay_url: None,
-            http_addr: None,
-            backend: None,
-            matched_index: None,
-            last_heard_ms: None,
-            supports_version: None,
-            name: None,
-        };
+        let mut member = Member::default();
+        member.node_id = NodeId(3);
+        member.role = Role::Follower;
         let node = Node {
             member: &member,
             report: None,

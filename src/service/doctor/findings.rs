@@ -30,7 +30,7 @@ const LAG_ACTION: &str =
 /// If `report` shows that this node takes no part in its cluster, returns the node's own findings, most
 /// severe first. Otherwise returns `None`. Such a node cannot check the other members.
 pub(super) fn of_outsider(own: &str, report: &MemberReport) -> Option<Vec<Finding>> {
-    let mut findings = report.findings().to_vec();
+    let mut findings = report.vitals.findings.to_vec();
     if !findings.iter().any(|finding| OUTSIDER_CODES.contains(&finding.code.as_str())) {
         if report.state != NodeState::Removed {
             return None;
@@ -59,7 +59,7 @@ pub(super) fn all(
         let action = "run `aspen status` to see what it waits for";
         let message = format!("node {own} is not in a cluster yet");
         // The node's own findings may explain why it reaches no member.
-        let reported = report.into_iter().flat_map(MemberReport::findings).cloned();
+        let reported = report.into_iter().flat_map(|report| &report.vitals.findings).cloned();
         let mut findings = vec![Finding::new(Severity::Critical, "no_cluster", message, action)];
         findings.extend(reported);
         findings.sort_by_key(|finding| finding.severity);
@@ -262,7 +262,7 @@ fn versions(topology: &Topology<'_>) -> Option<Finding> {
     let mut by_version: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in &topology.nodes {
         let Some(report) = node.report else { continue };
-        by_version.entry(report.release()).or_default().push(node.named());
+        by_version.entry(&report.version).or_default().push(node.named());
     }
     (by_version.len() > 1).then(|| {
         let each = by_version.into_iter().map(|(version, ids)| format!("{version} on {}", ids.join(", ")));

@@ -94,7 +94,7 @@ impl<'a> Node<'a> {
 
     /// The findings that the member itself has reported.
     pub fn findings(&self) -> &'a [Finding] {
-        self.report.map_or(&[], MemberReport::findings)
+        self.report.map_or(&[], |report| &report.vitals.findings)
     }
 
     pub fn is_voter(&self) -> bool {
@@ -102,7 +102,7 @@ impl<'a> Node<'a> {
     }
 
     pub fn vitals(&self) -> Option<&'a Vitals> {
-        self.report?.vitals.as_ref()
+        Some(&self.report?.vitals)
     }
 
     pub fn serve_relay(&self) -> Option<&'a str> {
@@ -338,10 +338,10 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // Check whether the two nodes could switch to another member's relay. Both must run a build that can
-        // switch, which shows in their reporting `vitals`. Also, their current relays must not use TLS.
-        let can_fail_over = one.vitals().is_some()
-            && other.vitals().is_some()
+        // Check whether the two nodes could switch to another member's relay. Both must have
+        // reported, and their current relays must not use TLS.
+        let can_fail_over = one.report.is_some()
+            && other.report.is_some()
             && relays.iter().all(|url| url.starts_with("http://"))
             && self
                 .relay_servers()

@@ -83,7 +83,7 @@ impl NameTickets {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();
                 machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
             };
-            let members = self.cluster.status().base.members;
+            let members = self.cluster.status().members;
             holders.extend(members.iter().filter_map(|member| member.public_key).filter(is_recorded));
             let claim = Claim { key, name: &name, holders: &holders, is_barred };
             names::ensure_may_issue(&claim, self.metadata.node_id(), &members)?;
@@ -101,7 +101,7 @@ impl NameTickets {
     ///
     /// The metadata cannot be written.
     pub async fn record(&self, settings: &Settings, leads: Keys) -> Result<(), NameRefusal> {
-        let members = self.cluster.status().base.members.into_iter().filter_map(|it| it.public_key);
+        let members = self.cluster.status().members.into_iter().filter_map(|it| it.public_key);
         let members: Vec<PublicKey> = members.chain([settings.key]).collect();
         let metadata = self.metadata.clone();
         let listed = settings.names.clone();

@@ -7,7 +7,7 @@ use aspen_membership::entry::State;
 use aspen_membership::lineage::testimony::Stage;
 use aspen_membership::recovery::watch::NODE_RECOVERED;
 use aspen_model::duration::human;
-use aspen_model::status::{Explanation, Finding, Status};
+use aspen_model::status::{Explanation, Finding};
 use aspen_model::{ClusterStatus, DiskState, DiskStatus, Member, NodeId, NodeInfo, NodeState, Role};
 use aspen_raft::consensus::observe::{self, Metrics, Route};
 use aspen_store::copies::snapshot::Receiving;
@@ -24,7 +24,7 @@ pub(super) fn status(
     views: &LeaderViews,
     metadata: &Metadata,
     founding: Option<&BootstrapStatus>,
-) -> Status {
+) -> ClusterStatus {
     let metrics = observe::metrics(&replica.raft);
     let now = Instant::now();
     let disk = replica.disk.status(now);
@@ -72,32 +72,32 @@ pub(super) fn status(
         _ => None,
     };
     let applied_index = replica.reader.applied_index();
-    let base = ClusterStatus {
-        node_id: metrics.id,
-        cluster_id: metadata.cluster_id(),
-        cluster_version: replica.reader.cluster_version().ok(),
-        upgrade: Upgrade::of(replica)
-            .ok()
-            .and_then(|upgrade| upgrade.pending(replica.reader().clock().now_ms()))
-            .map(Box::new),
-        state,
-        detail: String::new(),
-        role: observe::role(&metrics),
-        term: metrics.current_term,
-        leader: metrics.current_leader,
-        revision: replica.reader.revision(),
-        compacted_revision: replica.reader.compacted_revision(),
-        // openraft's metrics can lag a moment behind the applied state, so never report an index below the
-        // applied one.
-        last_log_index: metrics.last_log_index.max(applied_index),
-        committed_index: metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index),
-        applied_index,
-        snapshot_index: metrics.snapshot.as_ref().map(|log_id| log_id.index()),
-        purged_index: metrics.purged.as_ref().map(|log_id| log_id.index()),
-        disk: Some(disk),
-        members: members(replica, views, &metrics),
-    };
-    Status::new(base, explanation)
+    let mut status = ClusterStatus::default();
+    status.node_id = metrics.id;
+    status.cluster_id = metadata.cluster_id();
+    status.cluster_version = replica.reader.cluster_version().ok();
+    status.upgrade = Upgrade::of(replica)
+        .ok()
+        .and_then(|upgrade| upgrade.pending(replica.reader().clock().now_ms()))
+        .map(Box::new);
+    status.state = state;
+    status.role = observe::role(&metrics);
+    status.term = metrics.current_term;
+    status.leader = metrics.current_leader;
+    status.revision = replica.reader.revision();
+    status.compacted_revision = replica.reader.compacted_revision();
+    // openraft's metrics can lag a moment behind the applied state, so never report an index below the
+    // applied one.
+    status.last_log_index = metrics.last_log_index.max(applied_index);
+    status.committed_index =
+        metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index);
+    status.applied_index = applied_index;
+    status.snapshot_index = metrics.snapshot.as_ref().map(|log_id| log_id.index());
+    status.purged_index = metrics.purged.as_ref().map(|log_id| log_id.index());
+    status.disk = Some(disk);
+    status.members = members(replica, views, &metrics);
+    status.set_explanation(explanation);
+    status
 }
 
 /// Returns the node's state and its main cause: Raft's state, unless the node is outside its cluster.
@@ -286,10 +286,11 @@ fn members(replica: &Replica, views: &LeaderViews, metrics: &Metrics) -> Vec<Mem
     let mut members: Vec<Member> = metrics
         .membership_config
         .nodes()
-        .map(|(node_id, info)| Member {
-            supports_version: recorded.get(node_id).copied().flatten().map(|known| known.supports),
-            name: replica.name_of(*node_id),
-            ..member(views, metrics, &voters, *node_id, info)
+        .map(|(node_id, info)| {
+            let mut member = member(views, metrics, &voters, *node_id, info);
+            member.supports_version = recorded.get(node_id).copied().flatten().map(|known| known.supports);
+            member.name = replica.name_of(*node_id);
+            member
         })
         .collect();
     members.sort_by_key(|member| member.node_id);
@@ -312,19 +313,16 @@ fn member(
     };
     let progress = views.progress_of(metrics, node_id);
     let NodeInfo { public_key, addresses, relay_url, http_addr } = info.clone();
-    Member {
-        node_id,
-        role,
-        public_key: Some(public_key),
-        addresses,
-        relay_url,
-        http_addr,
-        backend: None,
-        matched_index: progress.matched_index,
-        last_heard_ms: progress.last_heard_ms,
-        supports_version: None,
-        name: None,
-    }
+    let mut member = Member::default();
+    member.node_id = node_id;
+    member.role = role;
+    member.public_key = Some(public_key);
+    member.addresses = addresses;
+    member.relay_url = relay_url;
+    member.http_addr = http_addr;
+    member.matched_index = progress.matched_index;
+    member.last_heard_ms = progress.last_heard_ms;
+    member
 }
 
 #[cfg(test)]

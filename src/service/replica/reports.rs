@@ -115,14 +115,13 @@ impl Row {
 
 impl Reported {
     fn of(report: &MemberReport) -> Self {
-        let vitals = report.vitals.as_ref();
-        let declaration = vitals.and_then(|vitals| vitals.declaration.as_ref());
+        let declaration = report.vitals.declaration.as_ref();
         Self {
             answers: true,
             name: declaration.map(|it| it.name.clone()).unwrap_or_default(),
             downgrade: declaration.and_then(|it| it.rollback.clone()),
             client_urls: report.client_urls.clone(),
-            clock: vitals.map(|vitals| (Instant::now(), vitals.clock_ms)),
+            clock: Some((Instant::now(), report.vitals.clock_ms)),
         }
     }
 }

@@ -97,7 +97,7 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
     assert_eq!(members, [(NodeId(1), Role::Leader)]);
     let described = format!("was recovered from cluster {old_id}");
     eventually("its status describes it", async || node.status().await.detail.contains(&described)).await;
-    let findings = node.client().diagnose().await.unwrap().findings;
+    let findings = node.client().doctor().await.unwrap().findings;
     let note = findings.iter().find(|finding| finding.code == "node_recovered").unwrap();
     assert!(note.severity == Severity::Note && note.action.starts_with("keep this node"), "{note:?}");
     for number in 0..50 {

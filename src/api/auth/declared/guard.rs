@@ -130,7 +130,7 @@ async fn ensure_undeclared(api: &ApiState, items: &[Item<'_>]) -> Result<(), Sta
     let own = api.cluster.status().node_id;
     check(own, digests(&api.access.declared()))?;
     for view in api.agents.overview().await.into_iter().filter(|view| view.node_id != own) {
-        let users = view.report.and_then(|report| report.vitals?.base.declaration?.users);
+        let users = view.report.and_then(|report| report.vitals.declaration?.users);
         check(view.node_id, Vec::from_iter(users.unwrap_or_default().entries))?;
     }
     Ok(())

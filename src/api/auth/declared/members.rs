@@ -49,7 +49,7 @@ impl Members {
     /// anything has changed, saves the reports to disk and returns true.
     pub(super) async fn note(&mut self, own: NodeId, views: Vec<MemberView>) -> bool {
         let other = |view: MemberView| {
-            let answer = view.report.map(|report| report.vitals?.base.declaration?.users);
+            let answer = view.report.map(|report| report.vitals.declaration?.users);
             (view.node_id, updated(self.others.get(&view.node_id), answer))
         };
         let others: Others = views.into_iter().filter(|view| view.node_id != own).map(other).collect();

@@ -1,7 +1,7 @@
 use aspen_model::DiskState;
 
 use super::*;
-use crate::test_reports::{drop_vitals, healthy, report, vitals};
+use crate::test_reports::{healthy, report, vitals};
 
 /// Voters with these priorities and IDs from 1, polled once a second by node 1.
 struct Cluster {
@@ -64,15 +64,6 @@ fn the_leadership_never_moves_to_an_equal_or_lower_priority_or_to_a_learner() {
     assert_eq!(cluster.run(60), None);
     assert!(!cluster.poll().is_urgent());
     assert!(Cluster::new(&[1, 1, 2]).poll().is_urgent());
-}
-
-#[test]
-fn an_older_version_has_the_default_priority() {
-    for (own, expected) in [(0, Some((1, 2))), (LEADER_PRIORITY_DEFAULT, None)] {
-        let mut cluster = Cluster::new(&[own, 9, 0]);
-        drop_vitals(&mut cluster.views[1]);
-        assert_eq!(cluster.run(60), expected);
-    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
-use aspen_model::{ClusterVersion, Declaration, NodeReport, NodeState, NodeVitals, Revision, Role};
+use aspen_model::{ClusterVersion, Declaration};
 use futures::FutureExt;
 use tokio::time::advance;
 
@@ -31,39 +31,10 @@ fn fail(reports: &Reports, call: Call) {
 fn answer(reports: &Reports, call: Call, name: &str) {
     let rollback =
         Some(RollbackTerms { version_max: Some(ClusterVersion::THIRD), ..RollbackTerms::default() });
-    let vitals = NodeVitals {
-        leader_priority: 1,
-        is_stopping: false,
-        restart: None,
-        serve_relay: None,
-        clock_ms: 0,
-        fsync_us: None,
-        lag_ms: 0,
-        declaration: Some(Declaration { name: name.to_owned(), rollback, ..Declaration::default() }),
-        findings: Vec::new(),
-    };
-    let report = NodeReport {
-        version: String::new(),
-        uptime_s: 0,
-        state: NodeState::Serving,
-        detail: String::new(),
-        role: Role::Follower,
-        term: 1,
-        leader: None,
-        revision: Revision(1),
-        last_log_index: None,
-        committed_index: None,
-        applied_index: None,
-        snapshot_index: None,
-        lag_entries: 0,
-        disk: None,
-        state_bytes: None,
-        log_filter: String::new(),
-        peers: Vec::new(),
-        client_urls: Vec::new(),
-        vitals: Some(vitals),
-    };
-    let view = MemberView::with_report(call.node_id, report.into());
+    let mut report = MemberReport::default();
+    report.vitals.declaration =
+        Some(Declaration { name: name.to_owned(), rollback, ..Declaration::default() });
+    let view = MemberView::with_report(call.node_id, report);
     reports.note(call, (view, None));
 }
 

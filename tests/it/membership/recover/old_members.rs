@@ -16,7 +16,7 @@ use crate::support::{eventually, programs, wait_until};
 const STOPPED: &str = "has stopped serving and keeps its data";
 
 async fn finds(node: &Node, code: &str) -> bool {
-    node.client().diagnose().await.unwrap().findings.iter().any(|finding| finding.code == code)
+    node.client().doctor().await.unwrap().findings.iter().any(|finding| finding.code == code)
 }
 
 async fn all_serve(nodes: &[Node]) {

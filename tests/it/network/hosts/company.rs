@@ -39,7 +39,7 @@ fn await_log(node: &Node, text: &str) {
 
 /// The messages of the doctor's findings about connections.
 async fn causes(node: &Node) -> String {
-    let findings = node.client().diagnose().await.map(|diagnosis| diagnosis.findings).unwrap_or_default();
+    let findings = node.client().doctor().await.map(|diagnosis| diagnosis.findings).unwrap_or_default();
     findings.into_iter().filter(|it| it.code == "connection_fails").map(|it| it.message).collect()
 }
 

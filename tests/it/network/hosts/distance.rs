@@ -21,7 +21,7 @@ const FARTHEST: usize = 2;
 /// How long what one node says takes to another one and back.
 async fn round_trip(cluster: &Cluster, from: usize, to: usize) -> Duration {
     let node = &cluster.nodes[from];
-    let report = node.client().node_report(NodeId(node.id)).await.expect("a node tells of itself");
+    let report = node.client().inspect_node(NodeId(node.id)).await.expect("a node tells of itself");
     let path = report.peers.iter().find(|path| path.node_id.0 == cluster.nodes[to].id);
     Duration::from_micros(path.and_then(|path| path.rtt_us).expect("the two are connected"))
 }

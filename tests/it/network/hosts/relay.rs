@@ -88,7 +88,7 @@ async fn with_direct_paths_cut_the_cluster_works_through_its_own_relay_and_retur
 
 /// Whether `node` has no connection to any other member.
 async fn is_alone(node: &Node) -> bool {
-    let report = node.client().node_report(NodeId(node.id)).await;
+    let report = node.client().inspect_node(NodeId(node.id)).await;
     report.is_ok_and(|report| report.peers.iter().all(|peer| peer.path_type.is_none()))
 }
 

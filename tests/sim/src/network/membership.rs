@@ -8,10 +8,9 @@ use aspen_membership::application::{Answer, ApplyCall, Decision};
 use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView};
 use aspen_membership::entry::{Found, JoinError};
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
-use aspen_model::status::{MemberReport, MemberView};
+use aspen_model::status::{Finding, MemberReport, MemberView};
 use aspen_model::{
-    ClusterError, ClusterId, Finding, Founding, JoinCall, JoinRefusal, NodeId, NodeInfo, NodeReport,
-    NodeVitals, Peer, PublicKey, Severity, limits,
+    ClusterError, ClusterId, Founding, JoinCall, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey, Severity, limits,
 };
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::ForwardHandler;
@@ -142,18 +141,11 @@ impl Handlers {
 
 fn report(Handlers { service, cluster, disk, reader, .. }: &Handlers) -> MemberReport {
     let no_space = |_| Finding::new(Severity::Warning, NO_DISK_SPACE, "its disk lacks space", "add space");
-    let vitals = NodeVitals {
-        leader_priority: 0,
-        is_stopping: false,
-        restart: None,
-        serve_relay: None,
-        clock_ms: reader.clock().now_ms(),
-        fsync_us: None,
-        lag_ms: 0,
-        declaration: Some(service.replica.declarations.own()),
-        findings: disk.refusal(Instant::now()).map(no_space).into_iter().collect(),
-    };
-    NodeReport { vitals: Some(vitals), ..doctor::report_of(cluster.status().base) }.into()
+    let mut report = doctor::report_of(cluster.status());
+    report.vitals.clock_ms = reader.clock().now_ms();
+    report.vitals.declaration = Some(service.replica.declarations.own());
+    report.vitals.findings = disk.refusal(Instant::now()).map(no_space).into_iter().collect();
+    report
 }
 
 fn serve_application(
