@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use aspen_client::{ClientError, KvClient};
-use aspen_model::json::{AuthorsShown, ChangeKind, Encoding, FormError, HistoryForm, PastChangeBody};
+use aspen_model::json::{AuthorsShown, ChangeKind, Encoding, FormError, HistoryForm, PastChangeForm};
 use aspen_model::{Author, KeyRange, KeyValue, Revision, signed};
 use bytes::Bytes;
 
@@ -62,7 +62,7 @@ pub async fn of_cluster<E: From<ClientError>>(
     let mut form =
         HistoryForm { key, prefix, from, to, keys_only, encoding: ENCODING, ..HistoryForm::default() };
     loop {
-        let page = client.history_with_authors(&form).await?;
+        let page = client.history(&form).await?;
         if from.is_none() && form.resume.is_none() {
             visit(Event::Start(Revision(page.compacted_revision)))?;
         }
@@ -76,7 +76,7 @@ pub async fn of_cluster<E: From<ClientError>>(
     }
 }
 
-fn decode(change: PastChangeBody) -> Result<Event, FormError> {
+fn decode(change: PastChangeForm) -> Result<Event, FormError> {
     let row = KeyValue {
         key: ENCODING.decode(change.key, &"key")?,
         value: ENCODING.decode(change.value.unwrap_or_default(), &"value")?,

@@ -166,7 +166,7 @@ enum ResultOutput {
 }
 
 impl From<WriteReplyForm> for TxnOutput {
-    fn from(WriteReplyForm { revision, succeeded, results, replayed }: WriteReplyForm) -> Self {
+    fn from(WriteReplyForm { revision, succeeded, results, replayed, .. }: WriteReplyForm) -> Self {
         let leased = |kv @ KeyValueForm { lease, .. }: KeyValueForm| Leased::new(kv, lease);
         let results = results.into_iter().map(|result| match result {
             OpResultForm::Range { kvs, more } => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aspen_model::Revision;
 use aspen_model::json::{
-    HistoryForm, HistoryReplyBody, HistoryReplyForm, RevisionAtForm, RevisionAuthorsForm, RevisionTimesForm,
+    HistoryForm, HistoryReplyForm, RevisionAtForm, RevisionAuthorsForm, RevisionTimesForm,
 };
 use hyper::Method;
 
@@ -62,15 +62,7 @@ impl KvClient {
         self.fetch(format!("/revision-authors?from={from}&to={to}")).await
     }
 
-    /// Like [`Self::history`], with the author of each change.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn history_with_authors(&self, form: &HistoryForm) -> Result<HistoryReplyBody, ClientError> {
-        self.send(self.call(Method::POST, "/history", to_json(form), Repeat::Concurrently)).await
-    }
-
-    /// Reads one page of the changes to a key or a prefix, oldest first.
+    /// Reads one page of the changes to a key or a prefix, oldest first, each with its author.
     ///
     /// # Errors
     ///

@@ -181,7 +181,7 @@ use self::request::Http;
 use self::session_pool::SessionPool;
 use crate::tls::TlsFiles;
 use crate::token::HttpToken;
-use aspen_model::json::{Encoding, ReadReplyBody, WriteReplyBody};
+use aspen_model::json::{Encoding, ReadReplyForm, WriteReplyForm};
 use aspen_model::{ClusterId, ReadReply, Reply, Revision, limits};
 
 /// Timeout for one attempt of an operation that waits for other nodes. It is longer than the node's own
@@ -253,14 +253,14 @@ struct Decoded<T>(T);
 
 impl<'de> Deserialize<'de> for Decoded<Reply> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let form = WriteReplyBody::deserialize(deserializer)?;
+        let form = WriteReplyForm::deserialize(deserializer)?;
         form.into_reply(ENCODING).map(Self).map_err(D::Error::custom)
     }
 }
 
 impl<'de> Deserialize<'de> for Decoded<ReadReply> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let form = ReadReplyBody::deserialize(deserializer)?;
+        let form = ReadReplyForm::deserialize(deserializer)?;
         form.into_reply(ENCODING).map(Self).map_err(D::Error::custom)
     }
 }

@@ -1,6 +1,6 @@
 //! Reads of keys and ranges.
 
-use aspen_model::json::{Consistency, ReadBody};
+use aspen_model::json::{Consistency, ReadForm};
 use aspen_model::{KeyRange, KeyValue, RangeRequest, ReadReply, Revision};
 use bytes::Bytes;
 use hyper::Method;
@@ -47,7 +47,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn read_at(&self, request: RangeRequest, revision: Revision) -> Result<ReadReply, ClientError> {
         request.validate()?;
-        let mut form = ReadBody::from_request(&request, ENCODING)?;
+        let mut form = ReadForm::from_request(&request, ENCODING)?;
         form.revision = Some(revision.0);
         self.send_read(&form, Deadline::after(self.inner.timeout)).await
     }
@@ -58,10 +58,10 @@ impl KvClient {
         deadline: Deadline,
     ) -> Result<ReadReply, ClientError> {
         request.validate()?;
-        self.send_read(&ReadBody::from_request(&request, ENCODING)?, deadline).await
+        self.send_read(&ReadForm::from_request(&request, ENCODING)?, deadline).await
     }
 
-    fn send_read<'a>(&'a self, form: &'a ReadBody, deadline: Deadline) -> Pending<'a, ReadReply> {
+    fn send_read<'a>(&'a self, form: &'a ReadForm, deadline: Deadline) -> Pending<'a, ReadReply> {
         Box::pin(async move {
             let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
             let call = Call { is_local: form.consistency == Consistency::Stale, ..call };

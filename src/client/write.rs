@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aspen_model::json::WriteBody;
+use aspen_model::json::WriteForm;
 use aspen_model::request::Op;
 use aspen_model::{PutRequest, RangeRequest, Reply, Request, Revision, TxnRequest, code, next_key, signed};
 use bytes::Bytes;
@@ -155,7 +155,7 @@ impl KvClient {
     }
 
     async fn send_write(&self, request: &Request, deadline: Deadline) -> Result<Reply, ClientError> {
-        let form = WriteBody::from_request(request, ENCODING)?;
+        let form = WriteForm::from_request(request, ENCODING)?;
         let repeat = if request.session.is_some() { Repeat::WithSession } else { Repeat::Concurrently };
         let mut call = Call::new(Method::POST, "/write", to_json(&form), repeat, deadline);
         if form.compact.is_some() {

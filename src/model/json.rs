@@ -4,18 +4,15 @@
 //! and values are JSON strings, in UTF-8 or in base64. A request's `encoding` field applies to all keys and
 //! values in the request and in its reply.
 //!
-//! The forms of reads and writes cannot get new fields without breaking programs. So each has a counterpart
-//! whose name ends in `Body`, such as [`ReadBody`], which has the form's fields and all newer ones.
-//!
 //! Unknown fields in a request are refused, so that a misspelt option is an error and does not silently get
-//! its default. Unknown fields in a reply are ignored, so that an older client understands a newer node.
+//! its default. Unknown fields in a reply are ignored, so that an older client understands a newer node. So a new
+//! field needs `#[serde(default, skip_serializing_if = ..)]`.
 
 mod access;
 mod authors;
 mod cluster;
 mod du;
 mod error;
-mod extensible;
 mod history;
 mod key_name;
 mod lease;
@@ -46,14 +43,12 @@ pub use cluster::{
 pub use du::{DuForm, DuReplyForm, SizeForm};
 pub use error::{ErrorBody, ErrorForm};
 pub use history::{
-    ChangeKind, HistoryForm, HistoryPosition, HistoryQuery, HistoryReplyBody, HistoryReplyForm,
-    PastChangeBody, PastChangeForm, RevisionAtForm, RevisionTimesForm, TimeSpan,
+    ChangeKind, HistoryForm, HistoryPosition, HistoryQuery, HistoryReplyForm, PastChangeForm, RevisionAtForm,
+    RevisionTimesForm, TimeSpan,
 };
 pub use key_name::KeyName;
 pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WatchForm};
-pub use read::{
-    Consistency, GetForm, KeyValueForm, RangeForm, ReadBody, ReadForm, ReadReplyBody, ReadReplyForm,
-};
+pub use read::{Consistency, GetForm, KeyValueForm, RangeForm, ReadForm, ReadReplyForm};
 pub use restore::{
     AbortRestoreForm, BeginRestoreForm, CatalogForm, ChainProgressForm, CommitRestoreForm, RaiseRevisionForm,
     RestoreCatalogForm, RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm,
@@ -62,9 +57,9 @@ pub use restore::{
 pub use top::{LoadForm, TopForm, TopReplyForm, TopRowForm};
 pub use write::{
     CompactForm, CompareForm, CompareOp, CompareWith, DeleteRangeForm, OpForm, PrefixForm, PutForm,
-    SessionForm, SetMultiForm, TxnForm, WriteBody, WriteForm,
+    SessionForm, SetMultiForm, TxnForm, WriteForm,
 };
-pub use write_reply::{OpResultForm, WriteReplyBody, WriteReplyForm};
+pub use write_reply::{OpResultForm, WriteReplyForm};
 
 use crate::range::validate_key;
 use crate::requests::validate_value;

@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 
 use aspen_model::json::{
     AddLearnerForm, AddPeersForm, ChangeMembershipForm, DuForm, DuReplyForm, Encoding, ErrorForm, HealthForm,
-    HistoryForm, HistoryReplyBody, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadBody,
-    ReadReplyBody, ReplaceMemberForm, RestoreForm, RevisionAuthorsForm, RevokedForm, RotateTokenForm,
-    TicketsForm, TopForm, TopReplyForm, TransferLeaderForm, WriteBody, WriteReplyBody,
+    HistoryForm, HistoryReplyForm, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadForm,
+    ReadReplyForm, ReplaceMemberForm, RestoreForm, RevisionAuthorsForm, RevokedForm, RotateTokenForm,
+    TicketsForm, TopForm, TopReplyForm, TransferLeaderForm, WriteForm, WriteReplyForm,
 };
 use aspen_model::status::{MemberReport, Overview};
 use aspen_model::{
@@ -42,8 +42,8 @@ pub fn read(request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError
 pub fn http_body(input: &[u8]) -> bool {
     let Some((&kind, json)) = input.split_first() else { return false };
     match kind {
-        b'w' => form::<WriteBody>(json).is_some_and(write_form),
-        b'r' => form::<ReadBody>(json).is_some_and(read_form),
+        b'w' => form::<WriteForm>(json).is_some_and(write_form),
+        b'r' => form::<ReadForm>(json).is_some_and(read_form),
         b'Y' => form::<HistoryForm>(json).is_some_and(|form| form.into_query().is_ok()),
         b's' => form::<RestoreForm>(json).is_some_and(restore_form),
         b'l' => form::<AddLearnerForm>(json).is_some(),
@@ -53,17 +53,17 @@ pub fn http_body(input: &[u8]) -> bool {
         b'd' => form::<TransferLeaderForm>(json).is_some(),
         b'f' => form::<LogFilterForm>(json).is_some(),
         b'a' => form::<AddPeersForm>(json).is_some(),
-        b'W' => form::<WriteReplyBody>(json).is_some_and(|form| {
+        b'W' => form::<WriteReplyForm>(json).is_some_and(|form| {
             form.clone().into_reply(Encoding::Utf8).ok();
             form.into_reply(Encoding::Base64).is_ok()
         }),
-        b'R' => form::<ReadReplyBody>(json).is_some_and(|form| {
+        b'R' => form::<ReadReplyForm>(json).is_some_and(|form| {
             form.clone().into_reply(Encoding::Utf8).ok();
             form.into_reply(Encoding::Base64).is_ok()
         }),
         b'k' => form::<RotateTokenForm>(json).is_some(),
         b'A' => form::<RevisionAuthorsForm>(json).is_some(),
-        b'y' => form::<HistoryReplyBody>(json).is_some(),
+        b'y' => form::<HistoryReplyForm>(json).is_some(),
         b'u' => form::<DuForm>(json).is_some(),
         b'U' => form::<DuReplyForm>(json).is_some(),
         b'x' => form::<TopForm>(json).is_some(),
@@ -91,21 +91,21 @@ fn form<F: Debug + PartialEq + Serialize + DeserializeOwned>(json: &[u8]) -> Opt
     Some(form)
 }
 
-fn write_form(form: WriteBody) -> bool {
+fn write_form(form: WriteForm) -> bool {
     let Ok(request) = form.into_request() else { return false };
-    if let Ok(again) = WriteBody::from_request(&request, Encoding::Base64) {
+    if let Ok(again) = WriteForm::from_request(&request, Encoding::Base64) {
         assert_eq!(again.into_request().as_ref(), Ok(&request), "a request changes on its way");
     }
     if let Ok(reply) = write(request) {
-        let form = WriteReplyBody::with_previous(&reply, Encoding::Base64).expect("base64 can say all of it");
+        let form = WriteReplyForm::with_previous(&reply, Encoding::Base64).expect("base64 can say all of it");
         assert_eq!(form.clone().into_reply(Encoding::Base64).map(|_| ()), Ok(()), "{form:?}");
     }
     true
 }
 
-fn read_form(form: ReadBody) -> bool {
+fn read_form(form: ReadForm) -> bool {
     let Ok(request) = form.into_request() else { return false };
-    let again = ReadBody::from_request(&request, Encoding::Base64).expect("base64 can say all of it");
+    let again = ReadForm::from_request(&request, Encoding::Base64).expect("base64 can say all of it");
     assert_eq!(again.into_request().as_ref(), Ok(&request), "a request changes on its way");
     read(&request).ok();
     true
@@ -123,7 +123,7 @@ pub fn body_seeds() -> Seeds {
     let id = "00000000-0000-0000-0000-000000000009";
     let key = "8139770ea87d175f56a35466c34c7ecccb8d8a91b4ee37a25df60f5b8fc9b394";
     let txn = Request::all(vec![PutRequest::new("a", "1").into()]);
-    let request = WriteBody::from_request(&txn, Encoding::Utf8).expect("it is text");
+    let request = WriteForm::from_request(&txn, Encoding::Utf8).expect("it is text");
     let txn = r#"{"txn":{"compare":[{"key":"YQ==","target":"mod_revision","op":"less","number":9},{"key":"YQ==","target":"value","op":"not_equal","value":""}],"success":[{"put":{"key":"Yg==","value":"/w=="}},{"range":{"prefix":"","limit":2,"keys_only":true}},{"get":{"key":"Yg=="}}],"failure":[{"delete_range":{"start":"YQ=="}},{"delete":{"key":"Yg=="}},{"delete_prefix":{"prefix":"YQ=="}}]},"session":{"id":"ID","sequence":2,"since":1},"encoding":"base64"}"#;
     vec![
         ("write", body(b'w', &serde_json::to_string(&request).expect("it is JSON"))),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aspen_model::Revision;
-use aspen_model::json::{HistoryForm, HistoryReplyBody, PastChangeBody, PastChangeForm, RevisionAtForm};
+use aspen_model::json::{HistoryForm, HistoryReplyForm, PastChangeForm, RevisionAtForm};
 use aspen_store::mvcc::times::NoRevision;
 use aspen_store::state::PastChange;
 use axum::extract::State;
@@ -100,11 +100,11 @@ pub(crate) async fn changes(
     let filter = shared.author_filter(&sender).await?;
     let reply_bytes = found.bytes;
     let answer = move || {
-        let mut body = HistoryReplyBody::default();
+        let mut body = HistoryReplyForm::default();
         (body.revision, body.compacted_revision) = (found.revision.0, found.compacted.0);
         (body.next, body.authors) = (found.next, found.records_authors.then_some(filter.shown));
         for PastChange { kv, time_ms, author } in found.changes {
-            let mut change = PastChangeBody::from(PastChangeForm::new(&kv, time_ms, encoding)?);
+            let mut change = PastChangeForm::new(&kv, time_ms, encoding)?;
             change.author = author.map(|author| filter.apply(author));
             body.changes.push(change);
         }

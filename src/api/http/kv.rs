@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aspen_model::json::{ReadBody, ReadReplyBody, ReadReplyForm, WriteBody, WriteReplyBody, WriteReplyForm};
+use aspen_model::json::{ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::request::Op;
 use aspen_model::{
     KvError, RangeRequest, RangeResponse, ReadReply, Reply, ReplyShare, Request, Revision, WriteReply,
@@ -26,7 +26,7 @@ use crate::{Node, Shared};
 pub(crate) async fn write(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    body: JsonBody<WriteBody>,
+    body: JsonBody<WriteForm>,
 ) -> Result<Response, ApiError> {
     if body.held.is_large {
         return shared.large_calls.run(run_write(shared.clone(), sender, body)).await?;
@@ -37,7 +37,7 @@ pub(crate) async fn write(
 async fn run_write(
     shared: Arc<Shared>,
     sender: Credentials,
-    body: JsonBody<WriteBody>,
+    body: JsonBody<WriteForm>,
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, mut held } = body;
     let (encoding, previous) = (form.encoding, form.previous);
@@ -90,8 +90,8 @@ async fn run_write(
     let reply_bytes = reply.encoded_len();
     let encode = move || {
         let body = match previous {
-            true => WriteReplyBody::with_previous(&reply, encoding),
-            false => WriteReplyForm::new(&reply, encoding).map(WriteReplyBody::from),
+            true => WriteReplyForm::with_previous(&reply, encoding),
+            false => WriteReplyForm::new(&reply, encoding),
         };
         body.map(|body| page(&body, share))
     };
@@ -111,7 +111,7 @@ async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
 pub(crate) async fn read(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    body: JsonBody<ReadBody>,
+    body: JsonBody<ReadForm>,
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
     let (encoding, count_only) = (form.encoding, form.count_only);
@@ -134,7 +134,7 @@ pub(crate) async fn read(
     shared.ensure_may_still_read(&mut caller, &range)?;
     let reply_bytes = reply.range.encoded_len();
     let answer = move || {
-        let mut body = ReadReplyBody::from(ReadReplyForm::new(&reply, encoding)?);
+        let mut body = ReadReplyForm::new(&reply, encoding)?;
         body.count = count_only.then_some(reply.range.count.cast_unsigned());
         Ok(page(&body, reply.share))
     };

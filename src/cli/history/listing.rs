@@ -59,8 +59,6 @@ pub(super) struct Listing<'a, 't> {
 struct ChangeForm {
     #[serde(flatten)]
     change: PastChangeForm,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    author: Option<Author>,
     /// The field is null if the key did not exist, and absent if its value is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     old_value: Option<Option<String>>,
@@ -249,11 +247,9 @@ impl<'a, 't> Listing<'a, 't> {
     fn print_json(&mut self, change: &Change) -> Result<(), CliError> {
         let form = Encoded::new(|encoding| {
             let previous = change.previous.as_ref().map(|it| encoding.encode(it, &"value")).transpose()?;
-            Ok(ChangeForm {
-                change: PastChangeForm::new(&change.row, change.time_ms, encoding)?,
-                author: change.author(),
-                old_value: change.is_previous_known.then_some(previous),
-            })
+            let mut form = PastChangeForm::new(&change.row, change.time_ms, encoding)?;
+            form.author = change.author();
+            Ok(ChangeForm { change: form, old_value: change.is_previous_known.then_some(previous) })
         })?;
         self.terminal.json(&Leased::new(form, change.row.lease.cast_unsigned()))
     }

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extensible::extensible;
 use super::{AuthorsShown, Encoding, FormError, is_false};
 use crate::{Author, KeyRange, KeyValue, Revision};
 
@@ -130,7 +129,8 @@ impl HistoryForm {
 }
 
 /// One page of changes, the oldest first.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct HistoryReplyForm {
     /// The newest revision.
     pub revision: u64,
@@ -141,71 +141,45 @@ pub struct HistoryReplyForm {
     /// Where the next page begins, to be sent as `resume` in the next request. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<HistoryPosition>,
-}
-
-/// A [`HistoryReplyForm`] with the fields that later releases have added.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct HistoryReplyBody {
-    /// The newest revision.
-    pub revision: u64,
-    /// The oldest revision that compaction has kept.
-    pub compacted_revision: u64,
-    /// The changes. The list may be empty although further pages follow.
-    pub changes: Vec<PastChangeBody>,
-    /// Where the next page begins, to be sent as `resume` in the next request. Absent on the last page.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<HistoryPosition>,
     /// Which authors the caller may see. Absent below cluster version 6, which records no authors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authors: Option<AuthorsShown>,
 }
 
 /// What a change did to its key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeKind {
     /// The change set the key.
-    #[default]
     Put,
     /// The change deleted the key.
     Delete,
 }
 
-extensible! {
-    /// A change of one key.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    pub struct PastChangeForm {
-        /// The revision that made the change.
-        pub revision: u64,
-        /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the
-        /// time is unknown.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub time_ms: Option<u64>,
-        /// Whether the change was a put or a delete.
-        #[serde(rename = "type")]
-        pub kind: ChangeKind,
-        /// The key.
-        pub key: String,
-        /// The value of a put; empty if only keys were asked for.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub value: Option<String>,
-        /// The lease of a put, if it has one.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub lease: Option<u64>,
-    }
-    /// A [`PastChangeForm`] with the fields that later releases have added.
-    pub struct PastChangeBody {
-        /// Who made the change. Absent if the author is unknown.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub author: Option<Author>,
-    }
-}
-
-impl From<PastChangeBody> for PastChangeForm {
-    fn from(body: PastChangeBody) -> Self {
-        body.into_form()
-    }
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PastChangeForm {
+    /// The revision that made the change.
+    pub revision: u64,
+    /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the
+    /// time is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
+    /// Whether the change was a put or a delete.
+    #[serde(rename = "type")]
+    pub kind: ChangeKind,
+    /// The key.
+    pub key: String,
+    /// The value of a put; empty if only keys were asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The lease of a put, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<u64>,
+    /// Who made the change. Absent if the author is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
 }
 
 impl PastChangeForm {
@@ -226,6 +200,7 @@ impl PastChangeForm {
             key: text(&kv.key, "key")?,
             value: is_put.then(|| text(&kv.value, "value")).transpose()?,
             lease: (kv.lease != 0).then_some(kv.lease.cast_unsigned()),
+            author: None,
         })
     }
 }

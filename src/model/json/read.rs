@@ -5,41 +5,34 @@ use std::fmt::Display;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::extensible::extensible;
 use super::{Encoding, FormError, is_false};
 use crate::{
     KeyRange, KeyValue, RangeRequest, RangeResponse, ReadReply, Staleness, limits, next_key, signed,
 };
 
-extensible! {
-    /// A read: exactly one of `get` and `range`.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    pub struct ReadForm {
-        /// One key.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub get: Option<GetForm>,
-        /// Several keys.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub range: Option<RangeForm>,
-        /// The revision at which to read; the newest if absent.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub revision: Option<u64>,
-        /// How fresh the read must be.
-        #[serde(default)]
-        pub consistency: Consistency,
-        /// The encoding of keys and values in this request and its reply.
-        #[serde(default, skip_serializing_if = "Encoding::is_default")]
-        pub encoding: Encoding,
-    }
-
-    /// The body of `POST /read`: a [`ReadForm`] and all newer fields.
-    #[serde(deny_unknown_fields)]
-    pub struct ReadBody {
-        /// Count the keys instead of returning them. The count ignores the range's `limit`.
-        #[serde(default, skip_serializing_if = "is_false")]
-        pub count_only: bool,
-    }
+/// A read: exactly one of `get` and `range`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReadForm {
+    /// One key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub get: Option<GetForm>,
+    /// Several keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub range: Option<RangeForm>,
+    /// The revision at which to read; the newest if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    /// How fresh the read must be.
+    #[serde(default)]
+    pub consistency: Consistency,
+    /// The encoding of keys and values in this request and its reply.
+    #[serde(default, skip_serializing_if = "Encoding::is_default")]
+    pub encoding: Encoding,
+    /// Count the keys instead of returning them. The count ignores the range's `limit`.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub count_only: bool,
 }
 
 /// How fresh a read must be.
@@ -101,46 +94,22 @@ pub struct KeyValueForm {
     pub lease: u64,
 }
 
-extensible! {
-    /// The answer to a read.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    pub struct ReadReplyForm {
-        /// The store's newest revision at the time of the read.
-        pub revision: u64,
-        /// The keys that were found, with their values, in key order.
-        pub kvs: Vec<KeyValueForm>,
-        /// Whether the range holds more keys after the last one returned.
-        pub more: bool,
-        /// How far out of date the answer may be. Set only for stale reads, which do not contact the leader.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub staleness: Option<Staleness>,
-    }
-
-    /// The answer of `POST /read`: a [`ReadReplyForm`] and all newer fields.
-    pub struct ReadReplyBody {
-        /// The number of keys in the range. It is set only if the request has `count_only`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub count: Option<u64>,
-    }
-}
-
-impl ReadBody {
-    /// Decodes and validates the request.
-    ///
-    /// # Errors
-    /// If a field is invalid. The error names the field.
-    pub fn into_request(self) -> Result<RangeRequest, FormError> {
-        Ok(RangeRequest { count_only: self.count_only, ..self.into_form().into_request()? })
-    }
-
-    /// Converts `request` to its JSON body.
-    ///
-    /// # Errors
-    /// Those of [`ReadForm::from_request`].
-    pub fn from_request(request: &RangeRequest, encoding: Encoding) -> Result<Self, FormError> {
-        let form = ReadForm::from_request(&RangeRequest { count_only: false, ..request.clone() }, encoding)?;
-        Ok(Self { count_only: request.count_only, ..form.into() })
-    }
+/// The answer to a read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReadReplyForm {
+    /// The store's newest revision at the time of the read.
+    pub revision: u64,
+    /// The keys that were found, with their values, in key order.
+    pub kvs: Vec<KeyValueForm>,
+    /// Whether the range holds more keys after the last one returned.
+    pub more: bool,
+    /// How far out of date the answer may be. Set only for stale reads, which do not contact the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staleness: Option<Staleness>,
+    /// The number of keys in the range. It is set only if the request has `count_only`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<u64>,
 }
 
 impl ReadForm {
@@ -168,6 +137,7 @@ impl ReadForm {
         Ok(RangeRequest {
             revision: self.revision.map_or(0, signed),
             serializable: self.consistency == Consistency::Stale,
+            count_only: self.count_only,
             ..request
         })
     }
@@ -178,8 +148,10 @@ impl ReadForm {
     /// [`FormError::NotUtf8`], unless the encoding is base64, and [`FormError::Field`] for an option that the
     /// JSON API does not support.
     pub fn from_request(request: &RangeRequest, encoding: Encoding) -> Result<Self, FormError> {
-        let RangeRequest { revision, serializable, .. } = *request;
+        let RangeRequest { revision, serializable, count_only, .. } = *request;
+        let request = &RangeRequest { count_only: false, ..request.clone() };
         let form = Self {
+            count_only,
             revision: request.at_revision().map(|revision| revision.0),
             consistency: if serializable { Consistency::Stale } else { Consistency::Linearizable },
             encoding,
@@ -293,19 +265,6 @@ impl KeyValueForm {
     }
 }
 
-impl ReadReplyBody {
-    /// Decodes the JSON body into a reply.
-    ///
-    /// # Errors
-    /// If a field is invalid. The error names the field.
-    pub fn into_reply(self, encoding: Encoding) -> Result<ReadReply, FormError> {
-        let count = self.count.map_or(0, signed);
-        let mut reply = self.into_form().into_reply(encoding)?;
-        reply.range.count = count;
-        Ok(reply)
-    }
-}
-
 impl ReadReplyForm {
     /// Converts `reply` to its JSON body.
     ///
@@ -317,6 +276,7 @@ impl ReadReplyForm {
             kvs: KeyValueForm::list(&reply.range.kvs, encoding, &"kvs")?,
             more: reply.range.more,
             staleness: reply.staleness,
+            count: None,
         })
     }
 
@@ -328,7 +288,12 @@ impl ReadReplyForm {
         let kvs = KeyValueForm::into_list(self.kvs, encoding, &"kvs")?;
         Ok(ReadReply {
             revision: signed(self.revision).into(),
-            range: RangeResponse { kvs, more: self.more, ..RangeResponse::default() },
+            range: RangeResponse {
+                kvs,
+                more: self.more,
+                count: self.count.map_or(0, signed),
+                ..RangeResponse::default()
+            },
             staleness: self.staleness,
             share: Default::default(),
         })

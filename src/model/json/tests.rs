@@ -106,9 +106,7 @@ proptest! {
     #[test]
     fn request_survives_json(request in any_request()) {
         let form = WriteForm::from_request(&request, Encoding::Base64).unwrap();
-        let body = WriteBody::from_request(&request, Encoding::Base64).unwrap();
-        prop_assert_eq!(json(&body), json(&form), "released nodes refuse any other field");
-        prop_assert_eq!(over_the_wire(&body).into_request().unwrap(), request);
+        prop_assert_eq!(over_the_wire(&form).into_request().unwrap(), request);
     }
 
     #[test]
@@ -117,9 +115,7 @@ proptest! {
     ) {
         let request = RangeRequest { limit, keys_only, revision, serializable, ..range.into() };
         let form = ReadForm::from_request(&request, Encoding::Base64).unwrap();
-        let body = ReadBody::from_request(&request, Encoding::Base64).unwrap();
-        prop_assert_eq!(json(&body), json(&form), "released nodes refuse any other field");
-        prop_assert_eq!(over_the_wire(&body).into_request().unwrap(), request);
+        prop_assert_eq!(over_the_wire(&form).into_request().unwrap(), request);
     }
 
     #[test]
@@ -136,9 +132,7 @@ proptest! {
         let txn = TxnResponse { header: None, succeeded, responses };
         let reply = Reply { revision, replayed, outcome: Some(reply::Outcome::Txn(txn)) };
         let form = WriteReplyForm::new(&reply, Encoding::Base64).unwrap();
-        let body = WriteReplyBody::from(form.clone());
-        prop_assert_eq!(json(&body), json(&form));
-        prop_assert_eq!(over_the_wire(&body).into_reply(Encoding::Base64).unwrap(), reply);
+        prop_assert_eq!(over_the_wire(&form).into_reply(Encoding::Base64).unwrap(), reply);
     }
 
     #[test]
@@ -148,9 +142,7 @@ proptest! {
         let staleness = Some(Staleness { age_ms });
         let reply = ReadReply { revision: revision.into(), range, staleness, share: Default::default() };
         let form = ReadReplyForm::new(&reply, Encoding::Base64).unwrap();
-        let body = ReadReplyBody::from(form.clone());
-        prop_assert_eq!(json(&body), json(&form));
-        prop_assert_eq!(over_the_wire(&body).into_reply(Encoding::Base64).unwrap(), reply);
+        prop_assert_eq!(over_the_wire(&form).into_reply(Encoding::Base64).unwrap(), reply);
     }
 
     #[test]
@@ -164,11 +156,11 @@ proptest! {
 }
 
 fn write(json: &str) -> Result<Request, FormError> {
-    serde_json::from_str::<WriteBody>(json).unwrap().into_request()
+    serde_json::from_str::<WriteForm>(json).unwrap().into_request()
 }
 
 fn read(json: &str) -> Result<RangeRequest, FormError> {
-    serde_json::from_str::<ReadBody>(json).unwrap().into_request()
+    serde_json::from_str::<ReadForm>(json).unwrap().into_request()
 }
 
 #[test]
@@ -187,23 +179,22 @@ fn one_prev_kv_asks_for_the_previous_values_of_all_operations() {
         Request::new(TxnRequest { compare: vec![], success: vec![put.into()], failure: vec![delete.into()] })
     };
     for request in [txn(true, false), txn(false, true)] {
-        let body = WriteBody::from_request(&request, Encoding::Utf8).unwrap();
+        let body = WriteForm::from_request(&request, Encoding::Utf8).unwrap();
         assert_eq!(over_the_wire(&body).into_request(), Ok(txn(true, true)));
-        assert!(serde_json::from_str::<WriteForm>(&json(&body)).is_err(), "a released node refuses it");
     }
 }
 
 #[test]
 fn previous_values_that_do_not_match_the_results_are_refused() {
     let text = r#"{"revision":2,"succeeded":true,"results":[{"put":{}}],"replayed":false,"previous":[]}"#;
-    let error = serde_json::from_str::<WriteReplyBody>(text).unwrap().into_reply(Encoding::Utf8).unwrap_err();
+    let error = serde_json::from_str::<WriteReplyForm>(text).unwrap().into_reply(Encoding::Utf8).unwrap_err();
     assert_eq!(error.to_string(), "previous does not have one list for each result");
 }
 
 #[test]
 fn read_of_an_earlier_revision_in_a_transaction_is_refused() {
     let request = Request::all(vec![RangeRequest { revision: 2, ..RangeRequest::get("a") }.into()]);
-    let error = WriteBody::from_request(&request, Encoding::Utf8).unwrap_err();
+    let error = WriteForm::from_request(&request, Encoding::Utf8).unwrap_err();
     assert!(error.to_string().starts_with("range.revision is not supported"), "{error}");
 }
 
@@ -254,11 +245,11 @@ fn options_that_contradict_each_other_are_refused() {
 
 #[test]
 fn misspelt_options_are_refused_by_name() {
-    let error = serde_json::from_str::<ReadBody>(r#"{"range":{"prefx":"a"}}"#).unwrap_err().to_string();
+    let error = serde_json::from_str::<ReadForm>(r#"{"range":{"prefx":"a"}}"#).unwrap_err().to_string();
     assert!(error.contains("unknown field `prefx`, expected one of `prefix`"), "{error}");
-    let error = serde_json::from_str::<WriteBody>(r#"{"putt":{}}"#).unwrap_err().to_string();
+    let error = serde_json::from_str::<WriteForm>(r#"{"putt":{}}"#).unwrap_err().to_string();
     assert!(error.contains("unknown field `putt`"), "{error}");
-    assert!(serde_json::from_str::<ReadBody>(r#"{"get":{"key":"a"},"consistency":"maybe"}"#).is_err());
+    assert!(serde_json::from_str::<ReadForm>(r#"{"get":{"key":"a"},"consistency":"maybe"}"#).is_err());
 }
 
 #[test]

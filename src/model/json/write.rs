@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use uuid::Uuid;
 
-use super::extensible::extensible;
 use super::{Encoding, FormError, GetForm, RangeForm, is_false};
 use crate::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::request::Op;
@@ -16,49 +15,43 @@ use crate::{
     Revision, Session, TxnRequest, signed,
 };
 
-extensible! {
-    /// A write: exactly one operation, and optionally a session that makes it safe to retry.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    pub struct WriteForm {
-        /// Set a key.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub put: Option<PutForm>,
-        /// Delete a key.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub delete: Option<GetForm>,
-        /// Delete all keys with a prefix.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub delete_prefix: Option<PrefixForm>,
-        /// Set several keys at one revision.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub set_multi: Option<SetMultiForm>,
-        /// Compare, then run one of two lists of operations.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub txn: Option<TxnForm>,
-        /// Compact the history before a revision.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub compact: Option<CompactForm>,
-        /// Identifies the write, so that the cluster applies it only once if the client retries it.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub session: Option<SessionForm>,
-        /// The encoding of keys and values in this request and its reply.
-        #[serde(default, skip_serializing_if = "Encoding::is_default")]
-        pub encoding: Encoding,
-    }
-
-    /// The body of `POST /write`: a [`WriteForm`] and all newer fields.
-    #[serde(deny_unknown_fields)]
-    pub struct WriteBody {
-        /// Return the keys that each put and delete replaces or deletes. This needs permission to read them.
-        #[serde(default, skip_serializing_if = "is_false")]
-        pub previous: bool,
-        /// Apply the write twice. This field exists only in builds with the `next-version` feature, which
-        /// upgrade tests use in place of a future release.
-        #[cfg(feature = "next-version")]
-        #[serde(default, skip_serializing)]
-        pub runs_twice: bool,
-    }
+/// A write: exactly one operation, and optionally a session that makes it safe to retry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WriteForm {
+    /// Set a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub put: Option<PutForm>,
+    /// Delete a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delete: Option<GetForm>,
+    /// Delete all keys with a prefix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delete_prefix: Option<PrefixForm>,
+    /// Set several keys at one revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_multi: Option<SetMultiForm>,
+    /// Compare, then run one of two lists of operations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub txn: Option<TxnForm>,
+    /// Compact the history before a revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact: Option<CompactForm>,
+    /// Identifies the write, so that the cluster applies it only once if the client retries it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionForm>,
+    /// The encoding of keys and values in this request and its reply.
+    #[serde(default, skip_serializing_if = "Encoding::is_default")]
+    pub encoding: Encoding,
+    /// Return the keys that each put and delete replaces or deletes. This needs permission to read them.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub previous: bool,
+    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which
+    /// upgrade tests use in place of a future release.
+    #[cfg(feature = "next-version")]
+    #[serde(default, skip_serializing)]
+    pub runs_twice: bool,
 }
 
 /// A key and its new value.
@@ -217,43 +210,6 @@ impl Display for At {
     }
 }
 
-impl WriteBody {
-    /// Decodes and validates the request.
-    ///
-    /// # Errors
-    /// If a field is invalid. The error names the field.
-    pub fn into_request(self) -> Result<Request, FormError> {
-        #[cfg(feature = "next-version")]
-        if self.runs_twice {
-            return Ok(Request { runs_twice: true, ..Self { runs_twice: false, ..self }.into_request()? });
-        }
-        let previous = self.previous;
-        if previous && self.compact.is_some() {
-            return Err(FormError::field("previous", "cannot be combined with compact"));
-        }
-        let mut request = self.into_form().into_request()?;
-        if previous {
-            set_prev_kv(&mut request, true);
-        }
-        Ok(request)
-    }
-
-    /// Converts a request to its JSON body. If any put or delete has `prev_kv`, the body asks for the
-    /// previous values of all.
-    ///
-    /// # Errors
-    /// Those of [`WriteForm::from_request`].
-    pub fn from_request(request: &Request, encoding: Encoding) -> Result<Self, FormError> {
-        let previous = matches!(&request.op, Some(Op::Txn(txn)) if txn.any(&has_prev_kv));
-        if !previous {
-            return WriteForm::from_request(request, encoding).map(Self::from);
-        }
-        let mut plain = request.clone();
-        set_prev_kv(&mut plain, false);
-        Ok(Self { previous, ..WriteForm::from_request(&plain, encoding)?.into() })
-    }
-}
-
 fn has_prev_kv(op: &OneOf) -> bool {
     match op {
         OneOf::RequestPut(put) => put.prev_kv,
@@ -286,6 +242,9 @@ impl WriteForm {
     /// # Errors
     /// If a field is invalid. The error names the field.
     pub fn into_request(self) -> Result<Request, FormError> {
+        if self.previous && self.compact.is_some() {
+            return Err(FormError::field("previous", "cannot be combined with compact"));
+        }
         self.check_one_operation()?;
         let encoding = self.encoding;
         let op: Op = if let Some(PutForm { key, value, lease }) = self.put {
@@ -307,7 +266,13 @@ impl WriteForm {
             CompactionRequest { revision: signed(revision), physical: true }.into()
         };
         let session = self.session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
-        Ok(Request { session, ..Request::new(op) })
+        let mut request = Request { session, ..Request::new(op) };
+        if self.previous {
+            set_prev_kv(&mut request, true);
+        }
+        #[cfg(feature = "next-version")]
+        let request = Request { runs_twice: self.runs_twice, ..request };
+        Ok(request)
     }
 
     fn check_one_operation(&self) -> Result<(), FormError> {
@@ -325,7 +290,8 @@ impl WriteForm {
         )
     }
 
-    /// Converts a request to its JSON body. The request must be a transaction or a compaction.
+    /// Converts a request to its JSON body. The request must be a transaction or a compaction. If any put or
+    /// delete has `prev_kv`, the body asks for the previous values of all.
     ///
     /// # Errors
     /// [`FormError::NotUtf8`], unless the encoding is base64, and [`FormError::Field`] for a request that the
@@ -338,6 +304,11 @@ impl WriteForm {
         });
         let form = Self { session, encoding, ..Self::default() };
         match &request.op {
+            Some(Op::Txn(txn)) if txn.any(&has_prev_kv) => {
+                let mut plain = request.clone();
+                set_prev_kv(&mut plain, false);
+                Ok(Self { previous: true, ..Self::from_request(&plain, encoding)? })
+            }
             Some(Op::Txn(txn)) => Ok(Self { txn: Some(TxnForm::new(txn, encoding)?), ..form }),
             Some(Op::Compaction(compaction)) => {
                 let revision = Revision::from(compaction.revision).0;

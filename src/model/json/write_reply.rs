@@ -3,7 +3,6 @@
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::extensible::extensible;
 use super::{Encoding, FormError, KeyValueForm};
 use crate::reply::Outcome;
 use crate::response_op::Response;
@@ -12,29 +11,24 @@ use crate::{
     signed,
 };
 
-extensible! {
-    /// The answer to a write.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    pub struct WriteReplyForm {
-        /// The store's revision after the write.
-        pub revision: u64,
-        /// Whether all comparisons of the transaction were true. It is also true for a write without
-        /// comparisons.
-        pub succeeded: bool,
-        /// One result for each put, delete or read that ran. It is empty for a compaction.
-        pub results: Vec<OpResultForm>,
-        /// Whether the write was a retry that the cluster had already applied. If so, this is the stored
-        /// reply to the earlier attempt with the same session and sequence number.
-        pub replayed: bool,
-    }
-
-    /// The answer of `POST /write`: a [`WriteReplyForm`] and all newer fields.
-    pub struct WriteReplyBody {
-        /// One list for each of `results`: the keys that the operation replaced or deleted, as they were
-        /// before. It is set only if the request has `previous`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub previous: Option<Vec<Vec<KeyValueForm>>>,
-    }
+/// The answer to a write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WriteReplyForm {
+    /// The store's revision after the write.
+    pub revision: u64,
+    /// Whether all comparisons of the transaction were true. It is also true for a write without
+    /// comparisons.
+    pub succeeded: bool,
+    /// One result for each put, delete or read that ran. It is empty for a compaction.
+    pub results: Vec<OpResultForm>,
+    /// Whether the write was a retry that the cluster had already applied. If so, this is the stored
+    /// reply to the earlier attempt with the same session and sequence number.
+    pub replayed: bool,
+    /// One list for each of `results`: the keys that the operation replaced or deleted, as they were
+    /// before. It is set only if the request has `previous`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Vec<Vec<KeyValueForm>>>,
 }
 
 /// The result of one operation.
@@ -59,56 +53,12 @@ pub enum OpResultForm {
 }
 
 /// Serializes the result of a delete with an extra field, `"more": false`. A delete is never partial, but
-/// clients of release 0.1.0 require the field.
+/// the HTTP API's manual shows the field.
 fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     let mut fields = serializer.serialize_struct("Delete", 2)?;
     fields.serialize_field("deleted", deleted)?;
     fields.serialize_field("more", &false)?;
     fields.end()
-}
-
-impl WriteReplyBody {
-    /// Converts `reply` to its JSON body, for a request that has `previous`.
-    ///
-    /// # Errors
-    /// Those of [`WriteReplyForm::new`].
-    pub fn with_previous(reply: &Reply, encoding: Encoding) -> Result<Self, FormError> {
-        let lists = match &reply.outcome {
-            Some(Outcome::Put(put)) => vec![put.prev_kv.as_slice()],
-            Some(Outcome::DeleteRange(delete)) => vec![delete.prev_kvs.as_slice()],
-            _ => reply.responses().iter().map(previous_of).collect(),
-        };
-        let previous = lists
-            .into_iter()
-            .enumerate()
-            .map(|(index, kvs)| KeyValueForm::list(kvs, encoding, &format_args!("previous[{index}]")));
-        let previous = Some(previous.collect::<Result<_, _>>()?);
-        Ok(Self { previous, ..WriteReplyForm::new(reply, encoding)?.into() })
-    }
-
-    /// Decodes the JSON body into the reply to a transaction.
-    ///
-    /// # Errors
-    /// If a field is invalid. The error names the field.
-    pub fn into_reply(mut self, encoding: Encoding) -> Result<Reply, FormError> {
-        let previous = self.previous.take();
-        let mut reply = self.into_form().into_reply(encoding)?;
-        let (Some(previous), Some(Outcome::Txn(txn))) = (previous, &mut reply.outcome) else {
-            return Ok(reply);
-        };
-        if previous.len() != txn.responses.len() {
-            return Err(FormError::field("previous", "does not have one list for each result"));
-        }
-        for (index, (kvs, op)) in previous.into_iter().zip(&mut txn.responses).enumerate() {
-            let mut kvs = KeyValueForm::into_list(kvs, encoding, &format_args!("previous[{index}]"))?;
-            match &mut op.response {
-                Some(Response::ResponsePut(put)) => put.prev_kv = kvs.pop(),
-                Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs = kvs,
-                _ => {}
-            }
-        }
-        Ok(reply)
-    }
 }
 
 fn previous_of(op: &ResponseOp) -> &[KeyValue] {
@@ -136,7 +86,25 @@ impl WriteReplyForm {
             _ => Vec::new(),
         };
         let revision = Revision::from(reply.revision).0;
-        Ok(Self { revision, succeeded: reply.succeeded(), results, replayed: reply.replayed })
+        Ok(Self { revision, succeeded: reply.succeeded(), results, replayed: reply.replayed, previous: None })
+    }
+
+    /// Converts `reply` to its JSON body, for a request that has `previous`.
+    ///
+    /// # Errors
+    /// Those of [`Self::new`].
+    pub fn with_previous(reply: &Reply, encoding: Encoding) -> Result<Self, FormError> {
+        let lists = match &reply.outcome {
+            Some(Outcome::Put(put)) => vec![put.prev_kv.as_slice()],
+            Some(Outcome::DeleteRange(delete)) => vec![delete.prev_kvs.as_slice()],
+            _ => reply.responses().iter().map(previous_of).collect(),
+        };
+        let previous = lists
+            .into_iter()
+            .enumerate()
+            .map(|(index, kvs)| KeyValueForm::list(kvs, encoding, &format_args!("previous[{index}]")));
+        let previous = Some(previous.collect::<Result<_, _>>()?);
+        Ok(Self { previous, ..Self::new(reply, encoding)? })
     }
 
     /// Decodes the JSON body into the reply to a transaction.
@@ -145,7 +113,18 @@ impl WriteReplyForm {
     /// If a field is invalid. The error names the field.
     pub fn into_reply(self, encoding: Encoding) -> Result<Reply, FormError> {
         let responses = self.results.into_iter().map(|result| result.into_response(encoding));
-        let responses = responses.collect::<Result<_, _>>()?;
+        let mut responses = responses.collect::<Result<Vec<_>, _>>()?;
+        if self.previous.as_ref().is_some_and(|previous| previous.len() != responses.len()) {
+            return Err(FormError::field("previous", "does not have one list for each result"));
+        }
+        for (index, (kvs, op)) in self.previous.into_iter().flatten().zip(&mut responses).enumerate() {
+            let mut kvs = KeyValueForm::into_list(kvs, encoding, &format_args!("previous[{index}]"))?;
+            match &mut op.response {
+                Some(Response::ResponsePut(put)) => put.prev_kv = kvs.pop(),
+                Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs = kvs,
+                _ => {}
+            }
+        }
         let txn = TxnResponse { header: None, succeeded: self.succeeded, responses };
         let revision = signed(self.revision);
         Ok(Reply { revision, replayed: self.replayed, outcome: Some(Outcome::Txn(txn)) })

@@ -150,7 +150,7 @@ async fn authors_begin_with_version_6_and_end_with_their_history() {
     let form = HistoryForm { prefix: Some(String::new()), ..HistoryForm::default() };
     let all = async || client.revision_authors(Revision(0), Revision(u64::MAX)).await;
     post(node.http(), &token, "/write", &put("key")).ok();
-    assert_eq!(client.history_with_authors(&form).await.unwrap().authors, None);
+    assert_eq!(client.history(&form).await.unwrap().authors, None);
     assert_eq!(all().await.unwrap_err().code(), "cluster_version");
 
     println!("phase: the version rises");
@@ -160,7 +160,7 @@ async fn authors_begin_with_version_6_and_end_with_their_history() {
     post(node.http(), &token, "/write", &put("key")).ok();
     node.put("key", "v");
     assert_eq!(authors(&node, "", ""), ["unknown", "client web", "anonymous"]);
-    assert_eq!(client.history_with_authors(&form).await.unwrap().authors, Some(AuthorsShown::All));
+    assert_eq!(client.history(&form).await.unwrap().authors, Some(AuthorsShown::All));
     let page = all().await.unwrap();
     assert_eq!(
         (page.author(Revision(2)), page.author(Revision(3)).unwrap().to_string()),
