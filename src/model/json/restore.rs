@@ -81,9 +81,8 @@ pub struct RestoreForm {
     /// Abort a restore, and discard the data that it has staged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<AbortRestoreForm>,
-    /// Raise the store's revision as a restore would, but keep the store's keys. The name `move_on` is also
-    /// accepted for this field.
-    #[serde(default, alias = "move_on", skip_serializing_if = "Option::is_none")]
+    /// Raise the store's revision as a restore would, but keep the store's keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raise_revision: Option<RaiseRevisionForm>,
     /// Stage a part of the backup's catalog, which holds its leases, users, roles and clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -401,7 +401,8 @@ async fn steps_of_0_1_0_restore_its_backup_through_any_members() {
     for node in &cluster.nodes {
         assert_holds_keys_of_0_1_0(node).await;
     }
-    let moved = cluster.nodes[0].post("/restore", &json!({ "move_on": { "id": uuid::Uuid::new_v4() } })).ok();
+    let moved =
+        cluster.nodes[0].post("/restore", &json!({ "raise_revision": { "id": uuid::Uuid::new_v4() } })).ok();
     assert_eq!(moved["revision"], revision + 1_000_000_000);
 }
 
