@@ -22,7 +22,7 @@ use aspen_backup::reader::Whole;
 use aspen_backup::retention::{self, Keep, Name};
 use aspen_client::{BackupBody, BackupFormat, ClientError, KvClient};
 use aspen_model::clock::now_ms;
-use aspen_model::{ClusterId, Revision, code};
+use aspen_model::{ClusterId, Revision};
 use aspen_store::copies::backup::BackupHeader;
 use serde::Serialize;
 
@@ -157,14 +157,7 @@ async fn begin(
     format: BackupFormat,
     at: Option<Revision>,
 ) -> Result<BackupBody, ClientError> {
-    let mut begun = client.backup_as(format, at).await;
-    if let Err(ClientError::Refused { error, .. }) = &mut begun
-        && format == BackupFormat::Compressed
-        && error.code == code::BAD_REQUEST
-    {
-        "this node's release cannot write format 4: omit --format, or use an upgraded member"
-            .clone_into(&mut error.action);
-    }
+    let begun = client.backup_as(format, at).await;
     if at.is_some() { begun.map_err(past::explain) } else { begun }
 }
 

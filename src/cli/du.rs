@@ -31,7 +31,7 @@ pub(crate) fn explain(mut failure: ClientError) -> ClientError {
     {
         error.action = format!("pass a prefix whose keys you may all read, or {}", error.action);
     }
-    crate::past::explain(failure)
+    failure
 }
 
 fn print(terminal: &mut Terminal<'_>, reply: &DuReplyForm) -> Result<(), CliError> {

@@ -214,14 +214,7 @@ pub(super) async fn compact(
         compacted_revision: u64,
     }
 
-    let reply = match client.compact(Revision::from(signed(revision))).await {
-        // A node of release 0.1.1 returns an error if the history is already compacted that far. Treat that
-        // as a success.
-        Err(ClientError::Refused { error, .. }) if error.code == code::COMPACTED => {
-            Reply { revision: signed(client.health().await?.revision), ..Reply::default() }
-        }
-        reply => reply?,
-    };
+    let reply = client.compact(Revision::from(signed(revision))).await?;
     if terminal.is_json() {
         let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
         terminal.json(&Compacted { reply, compacted_revision: revision })?;

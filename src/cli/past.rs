@@ -35,9 +35,6 @@ pub(crate) fn explain(mut failure: ClientError) -> ClientError {
             "find the revision with `aspen history`, and pass it to --rev. To give later revisions times, {}",
             error.action
         );
-    } else if error.code == code::UNKNOWN_PATH {
-        "this node's release is too old for that: upgrade it, or use an upgraded member"
-            .clone_into(&mut error.action);
     }
     failure
 }

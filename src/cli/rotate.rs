@@ -70,7 +70,7 @@ impl Rotation<'_> {
                 .commit()
                 .map_err(|source| RotateError::NotMoved { pending: file.pending.clone(), source })?,
             Err(CliError::Client(error))
-                if !error.is_outcome_unknown() && (!is_resumed || is_unsupported(&error)) =>
+                if !error.is_outcome_unknown() && (!is_resumed || error.code() == code::CLUSTER_VERSION) =>
             {
                 // This run has had no effect. An earlier one may have, so its token stays.
                 if !is_resumed {
@@ -174,7 +174,7 @@ impl Rotation<'_> {
 
     /// Below cluster version 6, adds the commands that replace the client to the error.
     async fn explain_refusal(&self, error: ClientError, path: &Path) -> CliError {
-        if !is_unsupported(&error) {
+        if error.code() != code::CLUSTER_VERSION {
             return error.into();
         }
         let listed = self.client.clients().await.map(|all| all.clients).unwrap_or_default();
@@ -225,11 +225,6 @@ impl Rotation<'_> {
 
 fn refuses_credentials(error: &ClientError) -> bool {
     matches!(error.code(), code::UNAUTHORIZED | code::UNAUTHENTICATED | code::NOT_ADMITTED)
-}
-
-/// Whether the cluster is below version 6. A node of an older release does not know the route.
-fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error.code(), code::CLUSTER_VERSION | code::UNKNOWN_PATH)
 }
 
 /// Builds the command that adds a client with these permissions. Returns `None` for a client that may use no

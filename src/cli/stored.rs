@@ -60,11 +60,7 @@ impl<'a> Stored<'a> {
                 self.cluster_time_ms = Some(times.now_ms.saturating_sub(waited_ms));
             }
             // This cluster does not record the times of revisions, so this machine's clock is used.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    code::UNKNOWN_PATH | code::CLUSTER_VERSION | code::UNSUPPORTED_BY_BACKEND
-                ) => {}
+            Err(error) if matches!(error.code(), code::CLUSTER_VERSION | code::UNSUPPORTED_BY_BACKEND) => {}
             Err(error) => return Err(error.into()),
         }
         Ok(())

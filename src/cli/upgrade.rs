@@ -26,7 +26,7 @@ pub(super) async fn run(
 
 pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
     let (Some(upgrade), Some(current)) = (status.upgrade.as_deref(), status.cluster_version) else {
-        return line_of_older_node(status).into_iter().collect();
+        return Vec::new();
     };
     let PendingUpgrade { version, rollback_until_ms, held_by, waiting } = upgrade;
     let until = match rollback_until_ms {
@@ -40,18 +40,4 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
         lines.push(format!("waiting for version {version}: {}", waiting.join(", ")));
     }
     lines
-}
-
-/// Builds the status line about a pending upgrade if the queried node is older than release 0.1.3. Such a
-/// node reports only the cluster version that each member supports, so the line is derived from those.
-fn line_of_older_node(status: &ClusterStatus) -> Option<String> {
-    let next = status.members.iter().filter_map(|member| member.supports_version).max();
-    let next = next.filter(|next| Some(*next) > status.cluster_version)?;
-    let outdated = status.members.iter().filter(|member| member.supports_version < Some(next));
-    let outdated: Vec<String> = outdated.map(|member| member.node_id.to_string()).collect();
-    Some(if outdated.is_empty() {
-        format!("the cluster moves to version {next} after raft.version_raised_after_ms")
-    } else {
-        format!("version {next} is held back until these members are upgraded: {}", outdated.join(", "))
-    })
 }

@@ -91,8 +91,7 @@ impl KvClient {
     /// call. If the outcome is unknown, call again with the same token.
     ///
     /// # Errors
-    /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`, or `unknown_path` from a
-    /// node before release 0.1.8.
+    /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`.
     pub async fn rotate_client_token(&self, name: &str, token: &str) -> Result<(), ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
         self.learn_a_revision(deadline).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{Reply, RestoreStep, Revision, code};
+use aspen_model::{Reply, RestoreStep, Revision};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -50,30 +50,20 @@ pub enum BackupFormat {
 }
 
 impl KvClient {
-    /// Requests a backup of the current state in file format 3, and returns the stream of its bytes.
+    /// Requests a backup of the current state, and returns the stream of its bytes. The backup is compressed,
+    /// unless the cluster version is below 5.
     ///
     /// # Errors
     ///
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupBody, ClientError> {
-        self.open_backup("/backup?format=3").await
+        self.backup_as(BackupFormat::Automatic, None).await
     }
 
-    /// Requests a backup of the keys as of an earlier `revision`, and returns the stream of its bytes. The
-    /// leases, users and roles in the backup are the current ones.
+    /// Requests a backup in `format`, and returns the stream of its bytes.
     ///
-    /// If a key's lease has ended since `revision`, the backup gives that lease a TTL of 60 s. A node of
-    /// release 0.1.3 omits such keys instead.
-    ///
-    /// # Errors
-    ///
-    /// See [`ClientError`].
-    pub async fn backup_at(&self, revision: Revision) -> Result<BackupBody, ClientError> {
-        self.open_backup(&format!("/backup/at?revision={revision}")).await
-    }
-
-    /// Requests a backup in `format`, and returns the stream of its bytes. With a `revision`, it has the same
-    /// contents as [`Self::backup_at`], and otherwise the same as [`Self::backup`].
+    /// With a `revision`, the backup has the keys as of that revision, and the current leases, users and roles.
+    /// If a key's lease has ended since then, the backup gives that lease a TTL of 60 s.
     ///
     /// # Errors
     ///
@@ -83,25 +73,16 @@ impl KvClient {
         format: BackupFormat,
         revision: Option<Revision>,
     ) -> Result<BackupBody, ClientError> {
-        let query = match (format, revision) {
-            (BackupFormat::Automatic, _) => "format=3&max_format=4",
-            (BackupFormat::Compressed, _) => "format=4",
-            (BackupFormat::Plain, None) => return self.backup().await,
-            (BackupFormat::Plain, Some(revision)) => return self.backup_at(revision).await,
+        let query = match format {
+            BackupFormat::Automatic => "format=3&max_format=4",
+            BackupFormat::Plain => "format=3",
+            BackupFormat::Compressed => "format=4",
         };
-        let Some(revision) = revision else { return self.open_backup(&format!("/backup?{query}")).await };
-        match self.open_backup(&format!("/backup/at?revision={revision}&{query}")).await {
-            // A node of release 0.1.3 refuses the format parameters on `/backup/at`, because it does not know
-            // them. Retry without them.
-            Err(error) if format == BackupFormat::Automatic && error.code() == code::BAD_REQUEST => {
-                self.backup_at(revision).await
-            }
-            opened => opened,
-        }
-    }
-
-    async fn open_backup(&self, path: &str) -> Result<BackupBody, ClientError> {
-        let call = self.call(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely);
+        let path = match revision {
+            Some(revision) => format!("/backup/at?revision={revision}&{query}"),
+            None => format!("/backup?{query}"),
+        };
+        let call = self.call(Method::GET, path, Bytes::new(), Repeat::Freely);
         let call = Call { error_trailer: Some(BackupBody::ERROR_TRAILER), probes_first: true, ..call };
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body, wait: ChunkWait::default() })

@@ -52,8 +52,7 @@ impl KvClient {
     /// Reads one page of the authors of the revisions `from` to `to`, both included.
     ///
     /// # Errors
-    /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`, or `unknown_path` from a
-    /// node before release 0.1.8.
+    /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`.
     pub async fn revision_authors(
         &self,
         from: Revision,

@@ -200,17 +200,3 @@ async fn a_missing_quorum_and_a_dead_node_are_reported_soon() {
         assert_parts(&String::from_utf8_lossy(&status.stdout), &["no_leader", ", leader none, "]);
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn du_and_top_advise_upgrading_a_node_without_their_routes() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let refusal = r#"{"error":{"code":"unknown_path","message":"no such path","action":"correct it"}}"#;
-    let old_node = axum::Router::new().fallback(async move || (axum::http::StatusCode::NOT_FOUND, refusal));
-    tokio::spawn(async move { axum::serve(listener, old_node).await });
-    for command in ["du", "top"] {
-        let mut aspen = programs::aspen();
-        let output = aspen.args(["--addr", &address, command]).output().unwrap();
-        assert_parts(&String::from_utf8_lossy(&output.stderr), &["release is too old for that: upgrade it"]);
-    }
-}

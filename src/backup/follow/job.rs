@@ -120,9 +120,6 @@ impl<'j> Job<'j> {
         if is_first && poll.times.is_none() {
             self.note("warning: below cluster version 4 the log has no times, so changes get the time at which this command receives them; see `aspen upgrade`");
         }
-        if is_first && poll.catalog.is_none() {
-            self.note("a node of an earlier release answers, so changes of leases, users and roles are only in the next full backup; upgrade that node");
-        }
         Ok((poll, clock))
     }
 

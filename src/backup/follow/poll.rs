@@ -5,10 +5,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use aspen_client::{ClientError, KvClient};
-use aspen_model::clock::now_ms;
 use aspen_model::json::RevisionTimesForm;
-use aspen_model::{BackupCatalog, ClusterVersion, RangeRequest, Revision, code};
-use prost::Message;
+use aspen_model::{BackupCatalog, ClusterVersion, Revision};
 use tokio::time::Instant;
 
 use super::clock::Reading;
@@ -24,12 +22,11 @@ pub(super) struct Poll {
     pub(super) revision: Revision,
     /// When each revision was written. It is `None` below cluster version 4, where the log records no times.
     pub(super) times: Option<RevisionTimesForm>,
-    /// The cluster's leases, users, roles and clients. It is `None` if the poll was answered by a node of
-    /// release 0.1.2, which does not serve them.
+    /// The cluster's leases, users, roles and clients. The writer removes them if they may be those of a
+    /// restored cluster.
     pub(super) catalog: Option<Catalog>,
     /// A counter of the changes to users, roles and clients. Comparing two counts also reveals a change that
-    /// was later reverted, which comparing two catalogs would miss. If the node refuses to give the count,
-    /// this is a checksum of the users, roles and clients instead.
+    /// was later reverted, which comparing two catalogs would miss.
     pub(super) users: u64,
 }
 
@@ -68,48 +65,24 @@ impl Poller {
     pub(super) async fn take(&self, client: &KvClient, from: Revision) -> Result<Poll, ClientError> {
         let sent = Instant::now();
         let last = Revision(i64::MAX.cast_unsigned());
-        let times = if_served(client.revision_times(from.max(Revision(1)), last).await)?;
-        let (ms, revision) = match &times {
-            Some(times) => (times.now_ms, Revision(times.revision)),
-            None => (now_ms(), client.read(RangeRequest::get("\0")).await?.revision),
-        };
-        let reading = Reading { ms, sent, received: Instant::now() };
-        if let Some(times) = times.as_ref().filter(|_| !self.has_times.get()) {
+        let times = client.revision_times(from.max(Revision(1)), last).await?;
+        let reading = Reading { ms: times.now_ms, sent, received: Instant::now() };
+        let revision = Revision(times.revision);
+        if !self.has_times.get() {
             let version = client.status().await?.cluster_version;
             self.has_times.set(!times.spans.is_empty() || version >= Some(ClusterVersion::FOURTH));
         }
         let catalog = self.catalog(client).await?;
-        let users = match client.auth_revision().await {
-            // A node of release 0.1.3 gives the count of user changes only to root. So use a checksum of the
-            // users, roles and clients in place of the count. The refusal may also mean that the caller is
-            // not allowed to back up the cluster at all, but the watch reports that case.
-            Err(ClientError::NotUnderstood { status: 400 | 401 | 403, .. }) => {
-                let mut users =
-                    catalog.as_ref().map(|(_, all)| BackupCatalog::clone(all)).unwrap_or_default();
-                users.leases.clear();
-                crc32c::crc32c(&users.encode_to_vec()).into()
-            }
-            count => count?,
-        };
-        Ok(Poll { reading, revision, times: times.filter(|_| self.has_times.get()), catalog, users })
+        let users = client.auth_revision().await?;
+        Ok(Poll { reading, revision, times: self.has_times.get().then_some(times), catalog, users })
     }
 
     async fn catalog(&self, client: &KvClient) -> Result<Option<Catalog>, ClientError> {
         let known = self.catalog.borrow().clone();
-        let reply = client.backup_catalog(known.as_ref().map(|(checksum, _)| *checksum)).await;
-        let Some(form) = if_served(reply)? else { return Ok(None) };
+        let form = client.backup_catalog(known.as_ref().map(|(checksum, _)| *checksum)).await?;
         let checksum = form.checksum;
         let newest = form.into_catalog()?.map(|catalog| (checksum, Rc::new(catalog))).or(known);
         self.catalog.replace(newest.clone());
         Ok(newest)
-    }
-}
-
-/// Maps an `unknown_path` error to `Ok(None)`. That error means that the node's release does not have the
-/// requested endpoint.
-fn if_served<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Err(error) if error.code() == code::UNKNOWN_PATH => Ok(None),
-        result => result.map(Some),
     }
 }

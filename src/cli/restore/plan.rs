@@ -6,7 +6,7 @@
 
 use aspen_client::KvClient;
 use aspen_model::json::{AuditRecordForm, RestoreReportForm};
-use aspen_model::{AuditRecord, BackupCatalog, BackupOrigin, ClusterId};
+use aspen_model::{AuditRecord, BackupCatalog, BackupOrigin, ClusterId, code};
 use aspen_store::copies::backup::BackupHeader;
 
 use crate::args::{RestoreArgs, RestoreUsers};
@@ -183,9 +183,8 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
             let mut later = audit.records.iter().filter(|record| record.at_ms >= origin.created_ms);
             Ok(later.any(is_recovery_with_unrelated_id))
         }
-        Err(error) if error.is_unavailable() => Err(error.into()),
-        // Treat any other error as "no such recovery", because early releases have no audit log.
-        Err(_) => Ok(false),
+        Err(error) if error.code() == code::UNSUPPORTED_BY_BACKEND => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
