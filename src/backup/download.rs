@@ -51,6 +51,6 @@ pub async fn report(client: &KvClient, stored: &Destination) -> Option<String> {
         Destination::File(_) => std::path::absolute(&path).unwrap_or(path),
         Destination::Object(_) => path,
     };
-    let error = client.report_stored_backup(&location.to_string_lossy()).await.err()?;
+    let error = client.admin().report_stored_backup(&location.to_string_lossy()).await.err()?;
     Some(format!("the backup is stored, but the cluster's metrics may not show it: {error}"))
 }

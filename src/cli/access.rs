@@ -24,7 +24,7 @@ pub(super) async fn client(
             Box::pin(Rotation { client, globals, name, out }.run(terminal)).await?;
         }
         ClientCommand::Revoke { name } => {
-            client.revoke_client(&name).await?;
+            client.admin().revoke_client(&name).await?;
             terminal.result(&serde_json::json!({ "revoked": name }), &format!("client {name} is revoked"))?;
         }
     }
@@ -44,7 +44,8 @@ async fn add(
     };
     let rights =
         RightsForm { roles: role, prefixes: prefix, ranges: range.as_chunks().0.to_vec(), read_only };
-    let added = client.add_client(&NewClientForm { name, rights, public_key, token, ttl_s: ttl }).await?;
+    let added =
+        client.admin().add_client(&NewClientForm { name, rights, public_key, token, ttl_s: ttl }).await?;
     if let (Some(files), NewClient::Token(token)) = (files, &added) {
         return files.finish(terminal, token);
     }
@@ -70,7 +71,7 @@ async fn add(
 }
 
 async fn list(client: &KvClient, terminal: &mut Terminal<'_>, reach: &Reach) -> Result<(), CliError> {
-    let all = client.clients().await?;
+    let all = client.admin().clients().await?;
     if terminal.is_json() {
         return terminal.json(&all);
     }
@@ -100,7 +101,7 @@ pub(super) async fn audit(
     terminal: &mut Terminal<'_>,
     limit: usize,
 ) -> Result<Exit, CliError> {
-    let log = client.audit(limit).await?;
+    let log = client.admin().audit(limit).await?;
     if terminal.is_json() {
         return terminal.json(&log).map(|()| Exit::Done);
     }

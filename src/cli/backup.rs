@@ -157,7 +157,7 @@ async fn begin(
     format: BackupFormat,
     at: Option<Revision>,
 ) -> Result<BackupBody, ClientError> {
-    let begun = client.backup_as(format, at).await;
+    let begun = client.admin().backup_as(format, at).await;
     if at.is_some() { begun.map_err(past::explain) } else { begun }
 }
 

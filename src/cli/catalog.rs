@@ -55,7 +55,11 @@ pub(super) async fn may_restore(client: &KvClient) -> bool {
 /// Sends a restore request that changes nothing, so that the caller can see how the cluster answers. The
 /// request carries an empty catalog and a random ID that belongs to no restore.
 pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
-    client.restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default())).await.map(drop)
+    client
+        .admin()
+        .restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default()))
+        .await
+        .map(drop)
 }
 
 pub(super) fn lacks_permission(error: &ClientError) -> bool {
@@ -64,7 +68,7 @@ pub(super) fn lacks_permission(error: &ClientError) -> bool {
 
 pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatalog) -> Result<(), CliError> {
     for part in catalog.parts() {
-        client.restore_step(&RestoreStep::catalog(id, part)).await?;
+        client.admin().restore_step(&RestoreStep::catalog(id, part)).await?;
     }
     Ok(())
 }
@@ -73,7 +77,7 @@ pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatal
 /// the leader discards that data later by itself.
 pub(super) async fn abort_upload(client: &KvClient, id: RestoreId) {
     let abort = RestoreStep::abort(Some(id));
-    tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();
+    tokio::time::timeout(ABORT_TIMEOUT, client.admin().restore_step(&abort)).await.ok();
 }
 
 /// Prints how many users, roles and clients were added, and which were skipped.

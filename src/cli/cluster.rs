@@ -23,7 +23,7 @@ pub(super) async fn status(
     terminal: &mut Terminal<'_>,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
-    let overview = &client.inspect_cluster().await?;
+    let overview = &client.admin().inspect_cluster().await?;
     let status = &overview.status;
     if terminal.is_json() {
         terminal.json(overview)?;
@@ -100,10 +100,13 @@ pub(super) async fn member(
 ) -> Result<Exit, CliError> {
     let changed = match command {
         MemberCommand::List => return list(client, terminal).await,
-        MemberCommand::AddLearner { ticket } => client.add_learner(ticket.trim()).await?,
+        MemberCommand::AddLearner { ticket } => client.admin().add_learner(ticket.trim()).await?,
         MemberCommand::Promote { ids } => {
             let promote = names::ids(client, &ids).await?;
-            client.change_membership(MembershipChange { promote, ..MembershipChange::default() }).await?
+            client
+                .admin()
+                .change_membership(MembershipChange { promote, ..MembershipChange::default() })
+                .await?
         }
         MemberCommand::Demote { ids, force } => {
             let voters = Some(voters_without(client, &ids).await?);
@@ -116,7 +119,7 @@ pub(super) async fn member(
             demote_or_remove(client, terminal, "removal", change).await?
         }
         MemberCommand::Replace { old, ticket } => {
-            client.replace_member(names::id(client, old).await?, ticket.trim()).await?
+            client.admin().replace_member(names::id(client, old).await?, ticket.trim()).await?
         }
         MemberCommand::TransferLeader { id } => {
             let to = names::ids(client, id.as_slice()).await?.pop_first();
@@ -145,7 +148,7 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
         // `demoted` has both voters and learners. The cluster should refuse to demote a learner that is about
         // to be promoted, but makes that check only in requests that demote no voter. So first send such a
         // request, with the voters unchanged.
-        client.set_voters(voters.clone()).await?;
+        client.admin().set_voters(voters.clone()).await?;
     }
     Ok(&voters - &demoted)
 }
@@ -158,10 +161,10 @@ async fn demote_or_remove(
     what: &str,
     change: MembershipChange,
 ) -> Result<MembershipChanged, ClientError> {
-    match client.change_membership(MembershipChange { force: false, ..change.clone() }).await {
+    match client.admin().change_membership(MembershipChange { force: false, ..change.clone() }).await {
         Err(ClientError::Refused { error, .. }) if change.force && error.code == code::QUORUM_AT_STAKE => {
             terminal.note(&format!("forcing the {what} despite this risk: {}", error.message));
-            client.change_membership(change).await
+            client.admin().change_membership(change).await
         }
         changed => changed,
     }
@@ -172,7 +175,7 @@ async fn transfer_leader(
     terminal: &mut Terminal<'_>,
     to: Option<NodeId>,
 ) -> Result<Exit, CliError> {
-    let leader = client.transfer_leader(to).await?;
+    let leader = client.admin().transfer_leader(to).await?;
     if terminal.is_json() {
         terminal.json(&serde_json::json!({ "leader": leader }))?;
     } else {
@@ -285,7 +288,7 @@ pub(super) async fn init(
     address: &Address,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let status = client.init().await?;
+    let status = client.admin().init().await?;
     if let (Some(known), Some(cluster_id)) = (known, status.cluster_id) {
         // Remember the new cluster's ID for this address, in place of any earlier ID. Ignore an error: saving
         // the ID fails if the home directory is not writable, which is harmless.

@@ -16,7 +16,7 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let mut form = DuForm::default();
     form.prefix.bytes = args.prefix.unwrap_or_default().into_encoded_bytes();
-    let mut reply = client.du(&form).await.map_err(explain)?;
+    let mut reply = client.admin().du(&form).await.map_err(explain)?;
     reply.prefixes.truncate(args.limit);
     reply.largest_keys.truncate(args.limit);
     terminal.json_or(&reply, |terminal| print(terminal, &reply))?;

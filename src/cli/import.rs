@@ -134,7 +134,7 @@ async fn restore<'c>(
         () = interrupts.next() => Err(CliError::ImportInterrupted),
     };
     let committed = match staged {
-        Ok(staged) => match interrupts.during_write(client.restore_step_with_report(&staged.commit)).await? {
+        Ok(staged) => match interrupts.during_write(client.admin().restore_step(&staged.commit)).await? {
             Ok(reply) => Ok((staged, reply.report.unwrap_or_default())),
             Err(error) if error.is_outcome_unknown() => return Err(error.into()),
             Err(error) => Err(error.into()),
@@ -179,7 +179,7 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
         ttls_s.iter().map(|(id, ttl_s)| BackupLease { id: id.cast_signed(), ttl_s: *ttl_s }).collect();
     let sent = BackupCatalog { keeps_revisions: true, leases, ..users.catalog() };
     sent.validate().map_err(|reason| source.failed(reason))?;
-    client.restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
+    client.admin().restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
     catalog::send(client, id, &sent).await?;
     let mut pages = Pages::new(source, revision, "import");
     let mut steps = ChunkSteps::new(id, Revision(revision));
@@ -202,14 +202,14 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
                 value: &kv.value,
             };
             if let Some(step) = steps.push(&row).map_err(|reason| source.failed(reason))? {
-                client.restore_step(&step).await?;
+                client.admin().restore_step(&step).await?;
             }
             keys += 1;
         }
     }
     let (last, commit) = steps.finish();
     if let Some(last) = last {
-        client.restore_step(&last).await?;
+        client.admin().restore_step(&last).await?;
     }
     Ok(Staged { revision, keys, ttls_s, users, commit })
 }

@@ -5,13 +5,11 @@ use std::fs::File;
 use std::path::Path;
 
 use aspen_backup::rows::{Reading, Rows};
-use aspen_client::{ClientError, Deleted, KvClient};
+use aspen_client::{Deleted, KvClient};
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::json::{Encoding, KeyValueForm, OpResultForm, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
-use aspen_model::{
-    Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest, code, key_count, limits, signed,
-};
+use aspen_model::{Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest, key_count, limits, signed};
 use bytes::Bytes;
 use serde::Serialize;
 

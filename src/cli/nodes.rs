@@ -121,7 +121,7 @@ pub(super) async fn node(
     match command {
         NodeCommand::Show { id } => {
             let id = names::id(client, id).await?;
-            let report = client.inspect_node(id).await?;
+            let report = client.admin().inspect_node(id).await?;
             if terminal.is_json() {
                 terminal.json(&report)?;
             } else {
@@ -130,7 +130,7 @@ pub(super) async fn node(
         }
         NodeCommand::Snapshot { id } => {
             let id = names::id(client, id).await?;
-            let made = client.snapshot_node(id).await?;
+            let made = client.admin().snapshot_node(id).await?;
             let message = match made.snapshot_index {
                 Some(index) => format!("node {id} has a snapshot up to entry {index}"),
                 None => format!("node {id} has no snapshot yet"),
@@ -139,25 +139,25 @@ pub(super) async fn node(
         }
         NodeCommand::CompactFiles { id } => {
             let id = names::id(client, id).await?;
-            let done = client.compact_files_of(id).await?;
+            let done = client.admin().compact_files_of(id).await?;
             let (before, after) = (ByteSize(done.before_bytes), ByteSize(done.after_bytes));
             let message = format!("defragmented the state of node {id} from {before} to {after}");
             terminal.result(&done, &message)?;
         }
         NodeCommand::Elect { id } => {
             let id = names::id(client, id).await?;
-            let election = client.elect_node(id).await?;
+            let election = client.admin().elect_node(id).await?;
             terminal.result(&election, &elected(&election))?;
         }
         NodeCommand::LogFilter { id, filter } => {
             let id = names::id(client, id).await?;
-            let set = client.set_log_filter_of(id, filter).await?;
+            let set = client.admin().set_log_filter_of(id, filter).await?;
             let message = format!("the log filter of node {id} is now {} (was {})", set.filter, set.before);
             terminal.result(&set, &message)?;
         }
         NodeCommand::SupportBundle { id } => {
             let id = names::id(client, id).await?;
-            let bundle = client.support_bundle_of(id).await?;
+            let bundle = client.admin().support_bundle_of(id).await?;
             terminal.line(&serde_json::to_string_pretty(&bundle).expect("what was JSON is JSON"))?;
         }
     }

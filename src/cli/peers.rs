@@ -14,11 +14,11 @@ pub(super) async fn peer(
     command: PeerCommand,
 ) -> Result<Exit, CliError> {
     let known = match command {
-        PeerCommand::List => client.peers().await?,
+        PeerCommand::List => client.admin().peers().await?,
         PeerCommand::Add { tickets } => {
-            client.add_peers(tickets.iter().map(|ticket| ticket.trim().to_owned()).collect()).await?
+            client.admin().add_peers(tickets.iter().map(|ticket| ticket.trim().to_owned()).collect()).await?
         }
-        PeerCommand::Remove { id } => client.remove_peer(id).await?,
+        PeerCommand::Remove { id } => client.admin().remove_peer(id).await?,
     };
     let header = ["ID", "KEY", "CONNECTION", "ADDRESSES", "LAST ERROR"];
     terminal.json_or(&known, |terminal| terminal.table(&header, known.peers.iter().map(row)))?;

@@ -78,7 +78,7 @@ async fn replace_all(
         }
     };
     let commit = RestoreStep::commit(id, verified.totals);
-    let reply = match interrupts.during_write(client.restore_step_with_report(&commit)).await? {
+    let reply = match interrupts.during_write(client.admin().restore_step(&commit)).await? {
         Ok(reply) => reply,
         Err(error) => {
             if !error.is_outcome_unknown() {
@@ -104,7 +104,7 @@ async fn begin(
     let revision = verified.header.revision;
     // Begin without permission to replace keys, even with `--replace`. If the cluster is not empty, its
     // refusal says how many keys it has, and that number is shown to the user.
-    match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
+    match client.admin().restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),
         // The cluster is empty now. Still begin again with `replace` set, because `--replace` must also cover
         // keys that are written before the restore is committed.
@@ -129,7 +129,7 @@ async fn begin(
     // Use a new restore ID for this second `begin`, because the cluster ignores a `begin` whose ID it has
     // already seen.
     let id = RestoreId::random();
-    client.restore_step(&RestoreStep::begin(id, revision, replace)).await?;
+    client.admin().restore_step(&RestoreStep::begin(id, revision, replace)).await?;
     Ok(id)
 }
 
@@ -162,7 +162,7 @@ async fn stage(
     // the commit compares the upload with the verified checksums.
     while let Some(part) = reader.next_part()? {
         if let Decoded::Chunk { number, checksum, keys, rows } = part {
-            client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;
+            client.admin().restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;
             bar.inc(keys);
         }
     }
@@ -170,7 +170,7 @@ async fn stage(
 }
 
 async fn abort(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let reply = client.restore_step(&RestoreStep::abort(None)).await?;
+    let reply = client.admin().restore_step(&RestoreStep::abort(None)).await?.write;
     let was_in_progress = !reply.replayed;
     if terminal.is_json() {
         terminal.json(&serde_json::json!({ "aborted": was_in_progress, "revision": reply.revision }))?;

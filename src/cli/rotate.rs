@@ -162,14 +162,14 @@ impl Rotation<'_> {
     }
 
     async fn send(&self, token: &HttpToken, is_resumed: bool) -> Result<(), ClientError> {
-        let error = match self.client.rotate_client_token(&self.name, token.expose()).await {
+        let error = match self.client.admin().rotate_client_token(&self.name, token.expose()).await {
             Err(error) if refuses_credentials(&error) && (is_resumed || error.is_outcome_unknown()) => error,
             sent => return sent,
         };
         // An earlier attempt may have ended the token that this command sends. Then the new token is valid,
         // and confirms the rotation itself.
         let Ok(successor) = self.client_as(Some(token.clone()), None) else { return Err(error) };
-        successor.rotate_client_token(&self.name, token.expose()).await.map_err(|_| error)
+        successor.admin().rotate_client_token(&self.name, token.expose()).await.map_err(|_| error)
     }
 
     /// Below cluster version 6, adds the commands that replace the client to the error.
@@ -177,7 +177,7 @@ impl Rotation<'_> {
         if error.code() != code::CLUSTER_VERSION {
             return error.into();
         }
-        let listed = self.client.clients().await.map(|all| all.clients).unwrap_or_default();
+        let listed = self.client.admin().clients().await.map(|all| all.clients).unwrap_or_default();
         let Some(client) = listed.into_iter().find(|client| client.name == self.name) else {
             return error.into();
         };
@@ -212,7 +212,7 @@ impl Rotation<'_> {
             &format!("client {name} has a new token in {}, and its old one has ended", path.display()),
         )?;
         if let Some(own) = self.own_file().filter(|own| own != path)
-            && self.client.clients().await.is_err_and(|error| refuses_credentials(&error))
+            && self.client.admin().clients().await.is_err_and(|error| refuses_credentials(&error))
         {
             terminal.note(&format!(
                 "warning: the old token is in {}, which you use. Copy the new one there",

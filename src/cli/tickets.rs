@@ -20,13 +20,13 @@ pub(super) async fn ticket(
 ) -> Result<Exit, CliError> {
     match command {
         None => {
-            let ticket = client.peers().await?.ticket;
+            let ticket = client.admin().peers().await?.ticket;
             terminal.result(&serde_json::json!({ "ticket": ticket }), &ticket)?;
         }
         Some(TicketCommand::New { ttl, uses }) => new(client, terminal, ttl, uses).await?,
         Some(TicketCommand::List) => list(client, terminal).await?,
         Some(TicketCommand::Revoke { id }) => {
-            client.revoke_ticket(id).await?;
+            client.admin().revoke_ticket(id).await?;
             terminal.result(&serde_json::json!({ "revoked": id }), &format!("ticket {id} is revoked"))?;
         }
     }
@@ -34,7 +34,7 @@ pub(super) async fn ticket(
 }
 
 async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), CliError> {
-    let made = client.new_ticket(ttl_s, uses).await?;
+    let made = client.admin().new_ticket(ttl_s, uses).await?;
     // If the output is redirected to an empty file, as in `aspen ticket new > FILE`, set that file's mode to
     // 0600, because a node accepts a ticket file only if it is private. A file that already has content, such
     // as a log, keeps its mode.
@@ -45,7 +45,7 @@ async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u
 }
 
 async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
-    let tickets = client.tickets().await?;
+    let tickets = client.admin().tickets().await?;
     if terminal.is_json() {
         return terminal.json(&tickets);
     }

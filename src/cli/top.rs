@@ -28,7 +28,7 @@ pub(super) async fn run(
     let mut form = TopForm::default();
     form.prefix.bytes = args.prefix.unwrap_or_default().into_encoded_bytes();
     form.duration_ms = args.duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
-    let mut reply = client.top(&form).await.map_err(crate::du::explain)?;
+    let mut reply = client.admin().top(&form).await.map_err(crate::du::explain)?;
     for rows in [&mut reply.clients, &mut reply.prefixes, &mut reply.connections] {
         rows.truncate(args.limit);
     }

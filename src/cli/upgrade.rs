@@ -13,7 +13,7 @@ pub(super) async fn run(
     terminal: &mut Terminal<'_>,
     UpgradeCommand::Finalize: UpgradeCommand,
 ) -> Result<Exit, CliError> {
-    let finalized = client.finalize_upgrade().await?;
+    let finalized = client.admin().finalize_upgrade().await?;
     let version = finalized.cluster_version;
     let text = if finalized.raised {
         format!("raised the cluster version to {version}")

@@ -18,32 +18,32 @@ pub(super) async fn user(
     command: UserCommand,
 ) -> Result<Exit, CliError> {
     let done = match command {
-        UserCommand::List => return list(terminal, &client.users().await?, "there are no users"),
+        UserCommand::List => return list(terminal, &client.admin().users().await?, "there are no users"),
         UserCommand::Get { name } => {
-            return list(terminal, &client.roles_of(&name).await?, "the user has no roles");
+            return list(terminal, &client.admin().roles_of(&name).await?, "the user has no roles");
         }
         UserCommand::Add { account, no_password: true } if account.misplaced.is_empty() => {
-            client.add_user(&account.name, None).await?;
+            client.admin().add_user(&account.name, None).await?;
             format!("added user {} without a password", account.name)
         }
         UserCommand::Add { account, .. } => {
-            client.add_user(&account.name, Some(password::new(terminal, &account)?.expose())).await?;
+            client.admin().add_user(&account.name, Some(password::new(terminal, &account)?.expose())).await?;
             format!("added user {}", account.name)
         }
         UserCommand::Passwd(account) => {
-            client.set_password(&account.name, password::new(terminal, &account)?.expose()).await?;
+            client.admin().set_password(&account.name, password::new(terminal, &account)?.expose()).await?;
             format!("changed the password of user {}", account.name)
         }
         UserCommand::GrantRole { name, role } => {
-            client.grant_role(&name, &role).await?;
+            client.admin().grant_role(&name, &role).await?;
             format!("user {name} has the role {role}")
         }
         UserCommand::RevokeRole { name, role } => {
-            client.revoke_role(&name, &role).await?;
+            client.admin().revoke_role(&name, &role).await?;
             format!("user {name} no longer has the role {role}")
         }
         UserCommand::Delete { name } => {
-            client.delete_user(&name).await?;
+            client.admin().delete_user(&name).await?;
             format!("deleted user {name}")
         }
     };
@@ -56,10 +56,10 @@ pub(super) async fn role(
     command: RoleCommand,
 ) -> Result<Exit, CliError> {
     let done = match command {
-        RoleCommand::List => return list(terminal, &client.roles().await?, "there are no roles"),
+        RoleCommand::List => return list(terminal, &client.admin().roles().await?, "there are no roles"),
         RoleCommand::Get { name } => return show(terminal, &permissions(client, &name).await?),
         RoleCommand::Add { name } => {
-            client.add_role(&name).await?;
+            client.admin().add_role(&name).await?;
             format!("added role {name}")
         }
         RoleCommand::GrantPermission { name, access, keys } => {
@@ -69,16 +69,16 @@ pub(super) async fn role(
                 Access::Readwrite => (Type::Readwrite, "read and write"),
             };
             let range = range_of(keys);
-            client.grant_permission(&name, access, &range).await?;
+            client.admin().grant_permission(&name, access, &range).await?;
             format!("role {name} may {verb} {}", describe(&range))
         }
         RoleCommand::RevokePermission { name, keys } => {
             let range = range_of(keys);
-            client.revoke_permission(&name, &range).await?;
+            client.admin().revoke_permission(&name, &range).await?;
             format!("removed the permission of role {name} on {}", describe(&range))
         }
         RoleCommand::Delete { name } => {
-            client.delete_role(&name).await?;
+            client.admin().delete_role(&name).await?;
             format!("deleted role {name}")
         }
     };
@@ -91,9 +91,9 @@ pub(super) async fn auth(
     command: AuthCommand,
 ) -> Result<Exit, CliError> {
     let enabled = match command {
-        AuthCommand::Status => client.is_auth_enabled().await?,
-        AuthCommand::Enable => client.enable_auth().await.map(|()| true)?,
-        AuthCommand::Disable => client.disable_auth().await.map(|()| false)?,
+        AuthCommand::Status => client.admin().is_auth_enabled().await?,
+        AuthCommand::Enable => client.admin().enable_auth().await.map(|()| true)?,
+        AuthCommand::Disable => client.admin().disable_auth().await.map(|()| false)?,
     };
     terminal.result(
         &json!({ "enabled": enabled }),
@@ -107,7 +107,7 @@ pub(super) async fn auth(
 /// created.
 async fn permissions(client: &KvClient, role: &str) -> Result<Vec<Permission>, CliError> {
     if role != ROOT {
-        return Ok(client.permissions_of(role).await?);
+        return Ok(client.admin().permissions_of(role).await?);
     }
     let KeyRange { key, range_end } = KeyRange::all();
     Ok(vec![Permission { perm_type: Type::Readwrite.into(), key, range_end }])

@@ -100,11 +100,12 @@
 //! - A client has at most `SESSION_SLOTS_MAX_COUNT` writes in flight. Its clones share that limit, the
 //!   connections and the sessions.
 
-mod access;
 mod address;
+mod admin;
 mod any_connector;
 mod backup;
 mod builder;
+mod caller;
 mod cluster;
 pub mod cluster_header;
 mod cluster_pin;
@@ -123,7 +124,6 @@ mod lease;
 mod login;
 mod mirror;
 mod mutex;
-mod nodes;
 #[doc(hidden)]
 pub mod printable;
 mod read;
@@ -144,8 +144,6 @@ pub mod unix_socket;
 #[doc(hidden)]
 pub mod unreached;
 mod update;
-mod usage;
-mod users;
 mod watch;
 mod write;
 
@@ -159,12 +157,13 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::known_clusters::{KnownClusters, state_home};
-#[doc(hidden)]
-pub use access::Caller;
 pub use address::{Address, ParseAddressError};
+pub use admin::Admin;
 pub use any_connector::{AnyConnector, AnyStream};
 pub use backup::{BackupBody, BackupFormat};
 pub use builder::KvClientBuilder;
+#[doc(hidden)]
+pub use caller::Caller;
 pub use delete::Deleted;
 pub use environment::{EnvError, context::ContextError};
 pub use error::{BuildError, ClientError, Effect};

@@ -294,8 +294,11 @@ async fn unanswered_idempotent_changes_are_sent_again_and_have_an_unknown_outcom
     assert_eq!(error.code(), "lease_not_found", "the second attempt was answered");
 
     let node = FakeNode::start([Act::Hang]).await;
-    let error =
-        client_within(&[node.address], Duration::from_millis(300)).add_peers(vec![]).await.unwrap_err();
+    let error = client_within(&[node.address], Duration::from_millis(300))
+        .admin()
+        .add_peers(vec![])
+        .await
+        .unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
 
     let error = client_within(&[dead().await], Duration::from_millis(200)).revoke_lease(7).await.unwrap_err();
@@ -428,7 +431,8 @@ async fn node_that_was_removed_is_passed_over_and_reported_at_once_where_there_i
 #[tokio::test]
 async fn membership_change_is_never_sent_twice_once_a_node_may_have_begun_it() {
     let node = FakeNode::start([Act::HangUp, written(1)]).await;
-    let error = client(&[node.address]).change_membership(MembershipChange::default()).await.unwrap_err();
+    let error =
+        client(&[node.address]).admin().change_membership(MembershipChange::default()).await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
     assert_eq!(node.requests().len(), 1);
 }
@@ -437,7 +441,7 @@ async fn membership_change_is_never_sent_twice_once_a_node_may_have_begun_it() {
 async fn restore_is_not_begun_a_second_time_over_one_that_may_have_begun_meanwhile() {
     let node = FakeNode::start([Act::HangUp, written(1)]).await;
     let begin = RestoreStep::begin(RestoreId::random(), Revision(7), true);
-    let error = client(&[node.address]).restore_step(&begin).await.unwrap_err();
+    let error = client(&[node.address]).admin().restore_step(&begin).await.unwrap_err();
     assert_eq!(error.outcome_unknown(), Some(Effect::Staging));
     assert!(error.action().contains("keys are unchanged; try again"), "{}", error.action());
     assert_eq!(node.requests().len(), 1);
@@ -448,7 +452,7 @@ async fn unknown_outcome_is_said_once_with_advice_that_fits_what_was_asked_for()
     let unknown = || refused(504, &KvError::OutcomeUnknown { waited_ms: 5_000 });
     let node = FakeNode::start([unknown(), unknown()]).await;
     let client = client_within(&[node.address], Duration::from_millis(300));
-    let change = client.change_membership(MembershipChange::default()).await.unwrap_err();
+    let change = client.admin().change_membership(MembershipChange::default()).await.unwrap_err();
     assert_eq!(change.to_string().matches("may or may not").count(), 1, "{change}");
     assert_eq!(change.outcome_unknown(), Some(Effect::Change));
     assert!(change.action().contains("aspen member list"), "{}", change.action());
@@ -462,7 +466,8 @@ async fn the_time_without_an_answer_is_that_of_all_attempts() {
     let last = refused(504, &KvError::OutcomeUnknown { waited_ms: 8 });
     let node = FakeNode::start([refused(503, &no_quorum()), refused(503, &no_quorum()), last]).await;
     let start = Instant::now();
-    let error = client(&[node.address]).change_membership(MembershipChange::default()).await.unwrap_err();
+    let error =
+        client(&[node.address]).admin().change_membership(MembershipChange::default()).await.unwrap_err();
     let ClientError::Refused { error, outcome_unknown: Some(Effect::Change), .. } = &error else {
         panic!("{error}")
     };

@@ -5,8 +5,8 @@
 //! values in the request and in its reply.
 //!
 //! Unknown fields in a request are refused, so that a misspelt option is an error and does not silently get
-//! its default. Unknown fields in a reply are ignored, so that an older client understands a newer node. So a new
-//! field needs `#[serde(default, skip_serializing_if = ..)]`.
+//! its default. Unknown fields in a reply are ignored, so that an older client understands a newer node. So a
+//! new field needs `#[serde(default, skip_serializing_if = ..)]`.
 
 mod access;
 mod authors;

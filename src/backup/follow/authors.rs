@@ -15,7 +15,8 @@ use aspen_model::{Author, AuthorKind, Revision, code};
 /// buffer, so the limit never shortens a file. They take at most 20 MB.
 const AHEAD_MAX_COUNT: u64 = 100_000;
 
-/// The codes with which a node declines to name authors: the cluster version is too low, or the caller lacks the permission.
+/// The codes with which a node declines to name authors: the cluster version is too low, or the caller lacks
+/// the permission.
 const DECLINING_CODES: [&str; 2] = [code::CLUSTER_VERSION, code::PERMISSION_DENIED];
 
 /// The authors of consecutive revisions.

@@ -28,7 +28,7 @@ pub(super) async fn start_chain(
 ) -> Result<Writer, Halt> {
     let Settings { client, recipients, format, .. } = &job.settings;
     job.throttle_full_backups().await;
-    let mut body = client.backup_as(*format, None).await?;
+    let mut body = client.admin().backup_as(*format, None).await?;
     let (header, front) = read_header(&mut body).await?;
     // Read the cluster's clock, to give the backup a time. The node chose the backup's revision before it
     // sent the header, so every write in the backup happened before this reading.

@@ -127,7 +127,7 @@ impl<'j> Job<'j> {
     /// would not find it. An error is ignored: if the problem persists, the next poll fails with it too.
     pub(super) async fn report(&self, behind: Duration) {
         let behind = if self.is_hidden.get() { Duration::MAX } else { behind };
-        self.settings.client.report_backup_chain(behind).await.ok();
+        self.settings.client.admin().report_backup_chain(behind).await.ok();
     }
 
     /// Waits until the next full backup may begin. Each full backup puts load on a member. Without this

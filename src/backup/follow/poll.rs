@@ -73,13 +73,13 @@ impl Poller {
             self.has_times.set(!times.spans.is_empty() || version >= Some(ClusterVersion::FOURTH));
         }
         let catalog = self.catalog(client).await?;
-        let users = client.auth_revision().await?;
+        let users = client.admin().auth_revision().await?;
         Ok(Poll { reading, revision, times: self.has_times.get().then_some(times), catalog, users })
     }
 
     async fn catalog(&self, client: &KvClient) -> Result<Option<Catalog>, ClientError> {
         let known = self.catalog.borrow().clone();
-        let form = client.backup_catalog(known.as_ref().map(|(checksum, _)| *checksum)).await?;
+        let form = client.admin().backup_catalog(known.as_ref().map(|(checksum, _)| *checksum)).await?;
         let checksum = form.checksum;
         let newest = form.into_catalog()?.map(|catalog| (checksum, Rc::new(catalog))).or(known);
         self.catalog.replace(newest.clone());

@@ -61,7 +61,7 @@ fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
 /// keep free. Members that do not respond are skipped, because they take no part in the import. The check is
 /// also skipped if the user lacks permission to read the cluster overview.
 async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
-    let overview = match client.inspect_cluster().await {
+    let overview = match client.admin().inspect_cluster().await {
         Err(error) if crate::catalog::lacks_permission(&error) => return Ok(()),
         overview => overview?,
     };

@@ -216,7 +216,7 @@ impl<'c> Follower<'c> {
             Target::Plain(writer) => writer.write(self.client, events).await,
             Target::Mirror { id, steps, revisions_kept } => {
                 let step = RestoreStep::mirror(*id, *steps, events.to_vec());
-                let report = self.client.restore_step_with_report(&step).await?.report.unwrap_or_default();
+                let report = self.client.admin().restore_step(&step).await?.report.unwrap_or_default();
                 if report.changed_in_both {
                     return Err(CliError::ChangedInBoth);
                 }

@@ -152,7 +152,7 @@ pub(super) fn without_users(BackupCatalog { keeps_revisions, leases, .. }: Backu
 /// Whether the cluster is known to have authentication disabled. Returns false if that cannot be read from
 /// the cluster.
 pub(super) async fn is_open(client: &KvClient) -> bool {
-    let catalog = client.backup_catalog(None).await.ok().and_then(|form| form.into_catalog().ok()?);
+    let catalog = client.admin().backup_catalog(None).await.ok().and_then(|form| form.into_catalog().ok()?);
     catalog.is_some_and(|catalog| !catalog.auth_enabled)
 }
 
@@ -178,7 +178,7 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
     if origin.cluster_id.is_none() {
         return Ok(false);
     }
-    match client.audit(usize::MAX).await {
+    match client.admin().audit(usize::MAX).await {
         Ok(audit) => {
             let mut later = audit.records.iter().filter(|record| record.at_ms >= origin.created_ms);
             Ok(later.any(is_recovery_with_unrelated_id))

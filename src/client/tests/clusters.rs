@@ -49,7 +49,7 @@ async fn where_all_are_of_another_cluster_it_is_said_at_once_with_both_ids_and_w
     let nodes =
         [FakeNode::start_in(Some(other), [empty()]).await, FakeNode::start_in(Some(other), [empty()]).await];
     let client = client_of(own, &[&nodes[0], &nodes[1]]);
-    let change = client.change_membership(MembershipChange::default());
+    let change = client.admin().change_membership(MembershipChange::default());
     for error in [get(&client).await.unwrap_err(), put(&client).await.unwrap_err(), change.await.unwrap_err()]
     {
         assert!(matches!(error, ClientError::OtherCluster { elsewhere: None, .. }), "{error}");
@@ -123,7 +123,7 @@ async fn write_that_another_cluster_took_before_the_own_was_known_is_not_taken_f
 async fn change_that_another_cluster_may_have_made_is_not_sent_again_and_its_outcome_is_unknown() {
     let [own, other] = both();
     let (client, foreign, trigger) = race(own, other, [empty(), written(7)]).await;
-    let change = client.change_membership(MembershipChange::default());
+    let change = client.admin().change_membership(MembershipChange::default());
     let (failed, ()) = tokio::join!(change, learn_own(&client, &foreign, &trigger));
     let error = failed.unwrap_err();
     assert!(matches!(error, ClientError::OtherCluster { .. }), "{error}");
@@ -137,7 +137,7 @@ async fn init_is_for_a_node_of_whichever_cluster() {
     let [own, other] = both();
     let refusal = json!({"error": {"code": "already_initialized", "message": "it does", "action": "none"}});
     let node = FakeNode::start_in(Some(other), [Act::Answer(409, refusal)]).await;
-    let error = client_of(own, &[&node]).init().await.unwrap_err();
+    let error = client_of(own, &[&node]).admin().init().await.unwrap_err();
     assert_eq!((error.code(), node.meant_for()), ("already_initialized", vec![None]));
 }
 

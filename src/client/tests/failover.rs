@@ -39,7 +39,10 @@ async fn change_that_cannot_be_repeated_goes_only_to_a_ready_member() {
     for readiness in [None, Some(StatusCode::SERVICE_UNAVAILABLE)] {
         let bad = FakeNode::start_with(None, readiness, [Act::HangUp]).await;
         let ready = FakeNode::start([Act::Answer(200, json!({"leader": 2}))]).await;
-        assert_eq!(client(&[bad.address, ready.address]).transfer_leader(None).await.unwrap(), NodeId(2));
+        assert_eq!(
+            client(&[bad.address, ready.address]).admin().transfer_leader(None).await.unwrap(),
+            NodeId(2)
+        );
         assert_eq!(bad.requests().len(), 0);
     }
 }

@@ -11,7 +11,7 @@ use crate::support::node::Node;
 use crate::support::programs;
 
 async fn lines(node: &Node) -> String {
-    let records = node.client().audit(100).await.unwrap().records.into_iter();
+    let records = node.client().admin().audit(100).await.unwrap().records.into_iter();
     records.map(|it| format!("{}|{}|{}|{}\n", it.user, it.action, it.detail, it.outcome)).collect()
 }
 
@@ -49,7 +49,7 @@ async fn each_member_tells_who_did_what_also_without_a_quorum_and_after_a_recove
     println!("phase: the quorum is lost");
     cluster.nodes[1].kill();
     let survivor = &mut cluster.nodes[0];
-    assert!(!survivor.client().audit(1).await.unwrap().is_current);
+    assert!(!survivor.client().admin().audit(1).await.unwrap().is_current);
     survivor.terminate();
     let mut recover = Command::new(programs::NODE);
     assert!(

@@ -96,9 +96,9 @@ async fn the_relay_still_carries_the_refusal_of_a_revoked_key() {
     (peer.node_id, peer.info.public_key) = (NodeId(2), PublicKey(*SecretKey::generate().public().as_bytes()));
     let tunnel = Tunnel::open(dir.path(), &[&node.aspen("client add app")]);
     let open = watch(tunnel.addr, "", "a");
-    client.revoke_client("app").await.unwrap();
+    client.admin().revoke_client("app").await.unwrap();
     // A new peer makes the relay check its keys at once, before the node closes the tunnel.
-    client.add_peers(vec![NodeTicket(peer).to_string()]).await.unwrap();
+    client.admin().add_peers(vec![NodeTicket(peer).to_string()]).await.unwrap();
     assert_closed(open);
     tunnel.assert_ends(4, "was revoked");
 }
@@ -171,7 +171,7 @@ async fn keys_in_the_settings_come_and_go_with_sighup() {
     wait_until("the node has read it", || node.aspen("audit").contains("added client ci"));
     let tunnel = Tunnel::open(dir.path(), &arguments);
     assert_eq!(["ci/a", "other"].map(|key| put(tunnel.addr, "", key)), [200, 403]);
-    assert_eq!(node.client().revoke_client("ci").await.unwrap_err().code(), "client_configured");
+    assert_eq!(node.client().admin().revoke_client("ci").await.unwrap_err().code(), "client_configured");
 
     let open = watch(tunnel.addr, "", "ci/a");
     write_secret(&config, "");

@@ -54,16 +54,16 @@ async fn restore_that_reuses_its_id_commits_only_with_its_catalog() {
         let catalog =
             RestoreStep::catalog(id, BackupCatalog { auth_enabled: true, ..BackupCatalog::default() });
         for step in [begin(id), catalog.clone(), discard, begin(id)] {
-            first.restore_step(&step).await.unwrap();
+            first.admin().restore_step(&step).await.unwrap();
         }
         let commit = RestoreStep::commit(id, BackupTotals::default());
-        let refused = second.restore_step(&commit).await.unwrap_err();
+        let refused = second.admin().restore_step(&commit).await.unwrap_err();
         assert_eq!(refused.code(), "bad_restore", "{refused}");
         assert_eq!(cluster.nodes[0].value("a").as_deref(), Some("kept"));
 
-        first.restore_step(&catalog).await.unwrap();
-        second.restore_step(&commit).await.unwrap();
-        assert!(second.restore_step(&commit).await.unwrap().replayed);
+        first.admin().restore_step(&catalog).await.unwrap();
+        second.admin().restore_step(&commit).await.unwrap();
+        assert!(second.admin().restore_step(&commit).await.unwrap().write.replayed);
         assert_eq!(cluster.nodes[0].value("a"), None);
     }
 }

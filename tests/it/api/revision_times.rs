@@ -269,7 +269,7 @@ async fn operator_reads_what_backups_need_while_authentication_is_on() {
     node.start_serving();
     await_times(&node);
     node.put("k", "v");
-    let before = node.client().auth_revision().await.unwrap();
+    let before = node.client().admin().auth_revision().await.unwrap();
     add_users(&node);
     next_second_ms();
     next_second_ms();
@@ -284,7 +284,7 @@ async fn operator_reads_what_backups_need_while_authentication_is_on() {
     }
     post(node.http(), &root, "/v3/auth/disable", &json!({})).ok();
     let audit = node.get("/audit").ok();
-    assert!(node.client().auth_revision().await.unwrap() > before);
+    assert!(node.client().admin().auth_revision().await.unwrap() > before);
     assert_eq!(node.get("/audit").ok(), audit);
 }
 

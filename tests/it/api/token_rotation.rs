@@ -30,7 +30,7 @@ async fn a_rotation_keeps_the_permissions_and_ends_the_old_token_with_its_stream
     read_until(&mut etcd_watch, "created");
 
     for _ in 0..2 {
-        other.client().rotate_client_token("web", &new).await.unwrap();
+        other.client().admin().rotate_client_token("web", &new).await.unwrap();
     }
     for node in [one, other] {
         assert_eq!([put(node, &old, "a"), put(node, &new, "b"), put(node, &new, "a")], [401, 403, 200]);
@@ -95,7 +95,7 @@ async fn below_version_6_a_rotation_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let node = pinned_node(dir.path());
     let old = add_client(&node, "web", &json!({}));
-    let error = node.client().rotate_client_token("web", &new_token()).await.unwrap_err();
+    let error = node.client().admin().rotate_client_token("web", &new_token()).await.unwrap_err();
     assert_eq!((error.code(), error.is_outcome_unknown()), ("cluster_version", false));
     assert_eq!(put(&node, &old, "a"), 200);
 }

@@ -100,7 +100,7 @@ async fn an_abandoned_lease_expires_while_leaders_keep_changing_and_a_renewed_on
         node.post("/leases", &json!({ "ttl_s": ttl_s, "lease": lease })).ok();
     }
     eventually("the abandoned lease expires", async || {
-        client.transfer_leader(None).await.expect("another voter takes over");
+        client.admin().transfer_leader(None).await.expect("another voter takes over");
         node.post("/leases/2/renew", &json!({})).ok();
         client.leases().await.expect("leases are listed").len() == 1
     })

@@ -259,7 +259,7 @@ async fn begin_to_restore(cluster: &Cluster, leader: usize, file: &Path) -> Chil
     let last = async || cluster.nodes[leader].status().await.last_log_index.unwrap_or_default();
     let client = cluster.nodes[leader].client();
     let begun_count = async || {
-        let records = client.audit(100).await.unwrap().records;
+        let records = client.admin().audit(100).await.unwrap().records;
         records.iter().filter(|record| record.action == "restore begin" && record.outcome == "done").count()
     };
     let (begun_before, last_before) = (begun_count().await, last().await);

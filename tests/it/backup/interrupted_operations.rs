@@ -23,7 +23,7 @@ const VALUE_BYTES: usize = 256 * 1024;
 /// Uploads so many keys, and returns the commit without sending it.
 async fn stage(client: &KvClient, keys: u8) -> RestoreStep {
     let (id, revision, value) = (RestoreId::random(), Revision(2), noise(0, VALUE_BYTES).into_bytes());
-    client.restore_step(&RestoreStep::begin(id, revision, true)).await.unwrap();
+    client.admin().restore_step(&RestoreStep::begin(id, revision, true)).await.unwrap();
     let mut steps = ChunkSteps::new(id, revision);
     for key in 0..keys {
         let row = BackupRow {
@@ -36,11 +36,11 @@ async fn stage(client: &KvClient, keys: u8) -> RestoreStep {
             value: &value,
         };
         if let Some(chunk) = steps.push(&row).unwrap() {
-            client.restore_step(&chunk).await.unwrap();
+            client.admin().restore_step(&chunk).await.unwrap();
         }
     }
     let (last, commit) = steps.finish();
-    client.restore_step(&last.unwrap()).await.unwrap();
+    client.admin().restore_step(&last.unwrap()).await.unwrap();
     commit
 }
 
@@ -81,7 +81,7 @@ async fn the_next_leader_aborts_a_restore_whose_caller_and_leader_died() {
     wait_until("the abort is audited", || cluster.nodes[0].get("/audit").body.contains("no data for 2 s"));
     assert!(cluster.nodes.iter().any(|node| node.log().contains("discarded its upload of 2 keys")));
     let client = cluster.client();
-    assert_eq!(client.restore_step(&commit).await.unwrap_err().code(), "no_such_restore");
+    assert_eq!(client.admin().restore_step(&commit).await.unwrap_err().code(), "no_such_restore");
     assert_eq!(client.get("kept").await.unwrap().unwrap().value, "yes");
 }
 

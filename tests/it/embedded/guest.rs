@@ -218,7 +218,8 @@ async fn a_secret_given_as_a_value_works_like_its_file_and_shows_nowhere() {
     let by_file = member(1).set("cluster_secret_file", dir.join("secret").display()).start().await.unwrap();
     let builder = member(0).set("cluster_secret_file", "missing").cluster_secret(format!("{SECRET}\r\n"));
     let node = serving(builder.clone()).await;
-    let bundle = node.client().support_bundle_of(node.addresses().await.unwrap().node_id).await.unwrap();
+    let bundle =
+        node.client().admin().support_bundle_of(node.addresses().await.unwrap().node_id).await.unwrap();
     assert!(bundle.to_string().contains("initial_cluster"), "{bundle}");
     shown.push(format!("{builder:?} {node:?} {bundle}"));
     stop(&node).await;

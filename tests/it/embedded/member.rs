@@ -60,7 +60,7 @@ async fn embedded_nodes_and_a_process_form_one_cluster_by_their_hosts() {
     println!("phase: each kind of node gets the reports of the other");
     for client in [&process.client(), embedded[0].client(), embedded[1].client()] {
         eventually("all members report", async || {
-            let nodes = client.inspect_cluster().await.unwrap().nodes;
+            let nodes = client.admin().inspect_cluster().await.unwrap().nodes;
             nodes.iter().filter(|node| node.report.is_some()).count() == 3
         })
         .await;

@@ -58,7 +58,7 @@ async fn a_removed_member_tells_its_program_while_other_clients_fail_over() {
         .await;
         let change =
             MembershipChange { remove: [NodeId(leader % 3 + 1)].into(), ..MembershipChange::default() };
-        staying.client().change_membership(change).await.unwrap();
+        staying.client().admin().change_membership(change).await.unwrap();
         until(removed, StandingKind::Removed, false).await
     };
     let (waited, standing) = in_time(futures::future::join(removed.client().lock("job", 600), remove)).await;

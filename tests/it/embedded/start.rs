@@ -230,7 +230,10 @@ async fn the_handles_client_needs_no_credentials_while_the_port_refuses_anonymou
     for (builder, has_users) in [(with_token, false), (open.config_file(config), true)] {
         let (node, mut written) = (serving(builder).await, Data::new());
         let client = node.client();
-        eventually("the settings apply", async || client.is_auth_enabled().await.unwrap() == has_users).await;
+        eventually("the settings apply", async || {
+            client.admin().is_auth_enabled().await.unwrap() == has_users
+        })
+        .await;
         write(client, "key", &mut written).await;
         let put = json!({ "put": { "key": "anonymous", "value": "" } });
         assert_eq!(bearer::post(client_port(&node).await, "", "/write", &put).status, 401);

@@ -58,26 +58,26 @@ async fn a_cluster_of_three_survives_a_stop_of_its_leader_and_of_all_members() {
 /// Asks each member for what it needs its peers for. A member's revision shows to which cluster it belongs.
 async fn assert_answers_for_itself(cluster: &Cluster, written: &Data) {
     let status = cluster.client().status().await.unwrap();
-    let tickets_before = cluster.client().tickets().await.unwrap().len();
+    let tickets_before = cluster.client().admin().tickets().await.unwrap().len();
     for id in MEMBERS {
         let client = cluster.member(id).client();
         assert_eq!(stored(client).await, *written);
         let own = client.status().await.unwrap();
         assert_eq!((own.node_id, own.cluster_id), (NodeId(id), status.cluster_id));
         eventually("all members report the revision of their own cluster", async || {
-            let nodes = client.inspect_cluster().await.unwrap().nodes;
+            let nodes = client.admin().inspect_cluster().await.unwrap().nodes;
             let revisions = nodes.iter().map(|node| node.report.as_ref().map(|report| report.revision));
             revisions.eq([Some(own.revision); 3])
         })
         .await;
-        client.new_ticket(600, 1).await.unwrap();
+        client.admin().new_ticket(600, 1).await.unwrap();
         eventually("the member takes the leadership of its own cluster", async || {
-            client.transfer_leader(Some(NodeId(id))).await.ok();
+            client.admin().transfer_leader(Some(NodeId(id))).await.ok();
             client.status().await.unwrap().leader == Some(NodeId(id))
         })
         .await;
     }
-    assert_eq!(cluster.client().tickets().await.unwrap().len(), tickets_before + MEMBERS.len());
+    assert_eq!(cluster.client().admin().tickets().await.unwrap().len(), tickets_before + MEMBERS.len());
 }
 
 #[tokio::test]

@@ -111,7 +111,7 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
     cluster.nodes[1].start();
     let (node, old) = (&cluster.nodes[0], &cluster.nodes[1]);
     eventually("it stops", async || old.status().await.state == NodeState::Removed).await;
-    let refused = node.client().add_learner(old.endpoint()).await.unwrap_err().to_string();
+    let refused = node.client().admin().add_learner(old.endpoint()).await.unwrap_err().to_string();
     assert!(refused.contains("cluster"), "{refused}");
     let status = old.status().await;
     assert_eq!(status.cluster_id, Some(old_id));

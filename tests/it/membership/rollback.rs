@@ -110,11 +110,11 @@ async fn a_copy_from_the_time_of_one_voter_admits_the_later_members_and_is_refus
         let mut node =
             Node::new(id, grown.dir(), &flags).with_flags(["--peer".to_owned(), grown.nodes[0].endpoint()]);
         node.start();
-        grown.nodes[0].client().add_learner(node.endpoint()).await.unwrap();
+        grown.nodes[0].client().admin().add_learner(node.endpoint()).await.unwrap();
         wait_for_log(&node, &["stored the vouchers"]);
         grown.nodes.push(node);
     }
-    grown.nodes[0].client().set_voters((1..=3).map(aspen_model::NodeId).collect()).await.unwrap();
+    grown.nodes[0].client().admin().set_voters((1..=3).map(aspen_model::NodeId).collect()).await.unwrap();
     wait_until("the others vote", || grown.nodes[1..].iter().all(|node| voters(node).len() == 3));
 
     println!("phase: the first node returns to the time when it was alone");

@@ -45,7 +45,12 @@ async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_
     }
     let leader = three.leader().await;
     let old = three.nodes[leader].id;
-    let led = three.nodes[(leader + 1) % 3].client().transfer_leader(None).await.expect("somebody takes it");
+    let led = three.nodes[(leader + 1) % 3]
+        .client()
+        .admin()
+        .transfer_leader(None)
+        .await
+        .expect("somebody takes it");
     assert_ne!(led, NodeId(old));
 
     let leader = three.leader().await;

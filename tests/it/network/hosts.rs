@@ -45,7 +45,7 @@ fn value(value: &str) -> Bytes {
 
 /// Whether all that a node sends to some others goes this way.
 async fn all_go(way: PathType, from: &Node, to: &[&Node]) -> bool {
-    let report = from.client().inspect_node(NodeId(from.id)).await;
+    let report = from.client().admin().inspect_node(NodeId(from.id)).await;
     let report = report.unwrap_or_else(|error| panic!("node {}: {error}\n{}", from.id, from.log()));
     to.iter().all(|node| {
         let path = report.peers.iter().find(|path| path.node_id.0 == node.id);

@@ -167,11 +167,11 @@ async fn the_steps_of_the_simulated_flow_are_counted_by_real_nodes() {
     let first = flow.cluster.nodes[0].client();
     let mut learner = learner.with_flags(["--peer".to_owned(), flow.cluster.nodes[0].endpoint()]);
     learner.start();
-    first.add_learner(learner.endpoint()).await.expect("a learner can be added");
+    first.admin().add_learner(learner.endpoint()).await.expect("a learner can be added");
     flow.cluster.nodes.push(learner);
     flow.counts_step("a learner joins", &[(Traffic::Dial, true), ok(Rpc::Append)]).await;
 
-    first.set_voters((1..=4).map(NodeId).collect()).await.expect("the learner can be promoted");
+    first.admin().set_voters((1..=4).map(NodeId).collect()).await.expect("the learner can be promoted");
     flow.counts_step("the learner is promoted", &[ok(Rpc::Append), ok(Rpc::Heartbeat)]).await;
 
     flow.kill(3);

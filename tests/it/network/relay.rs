@@ -50,11 +50,12 @@ async fn three_nodes_become_a_cluster_over_a_relay_of_their_own_with_the_setting
     eventually("node 1 leads", async || nodes[0].status().await.role == Role::Leader).await;
     for node in &nodes[1..] {
         client
+            .admin()
             .add_learner(ticket_without_addresses(node))
             .await
             .expect("a learner is reached over the relay");
     }
-    client.set_voters([1, 2, 3].map(NodeId).into()).await.expect("learners can be promoted");
+    client.admin().set_voters([1, 2, 3].map(NodeId).into()).await.expect("learners can be promoted");
     let accepted = relay.metrics().server.accepts.get();
     assert!(accepted >= 3, "each node is connected to the relay: {accepted}");
 

@@ -227,7 +227,7 @@ async fn a_removed_member_and_its_agent_are_gone_for_both() {
         let answer = removed.get("/nodes/1");
         answer.status != 200
     });
-    let view = cluster.client().inspect_cluster().await.unwrap();
+    let view = cluster.client().admin().inspect_cluster().await.unwrap();
     assert_eq!(view.nodes.iter().map(|view| view.node_id).collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
 }
 

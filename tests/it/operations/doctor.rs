@@ -81,7 +81,7 @@ async fn status_and_doctor_answer_while_a_frozen_member_is_still_connected() {
     let address = cluster.nodes[leader].http().into();
     let client = KvClient::builder().address(address).timeout(TIMEOUT).build().unwrap();
     cluster.nodes[frozen].signal("STOP");
-    let (overview, diagnosis) = tokio::join!(client.inspect_cluster(), client.doctor());
+    let (overview, diagnosis) = tokio::join!(client.admin().inspect_cluster(), client.doctor());
     assert!(!overview.unwrap().nodes[frozen].reachable);
     let diagnosis = diagnosis.unwrap();
     assert!(diagnosis.is_available && !diagnosis.is_fault_tolerant, "{diagnosis:?}");

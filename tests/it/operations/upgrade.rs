@@ -159,7 +159,7 @@ async fn a_new_cluster_rises_to_its_pin_although_its_founder_has_restarted() {
     std::fs::write(&settings, "").unwrap();
     node.signal("HUP");
     eventually("the pin is gone", async || node.status().await.upgrade.unwrap().held_by.is_empty()).await;
-    assert!(node.client().finalize_upgrade().await.unwrap().raised);
+    assert!(node.client().admin().finalize_upgrade().await.unwrap().raised);
     assert_eq!(version(&node).await, Some(ClusterVersion::NEWEST));
 }
 

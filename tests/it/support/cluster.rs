@@ -76,11 +76,11 @@ impl Cluster {
         let first = nodes[0].client();
         eventually("node 1 leads", async || nodes[0].status().await.role == Role::Leader).await;
         for node in &nodes[1..] {
-            first.add_learner(node.endpoint()).await.expect("a learner can be added");
+            first.admin().add_learner(node.endpoint()).await.expect("a learner can be added");
         }
         if nodes.len() > 1 {
             let voters = nodes.iter().map(|node| NodeId(node.id)).collect();
-            first.set_voters(voters).await.expect("learners can be promoted");
+            first.admin().set_voters(voters).await.expect("learners can be promoted");
         }
         Self { nodes, dir }
     }
@@ -90,7 +90,7 @@ impl Cluster {
         let peer = ["--peer".to_owned(), self.nodes[0].endpoint()];
         let mut node = Node::new(id, self.dir.path(), &[]).with_flags(peer);
         node.start();
-        self.nodes[0].client().add_learner(node.endpoint()).await.expect("a learner can be added");
+        self.nodes[0].client().admin().add_learner(node.endpoint()).await.expect("a learner can be added");
         self.nodes.push(node);
         self.nodes.len() - 1
     }

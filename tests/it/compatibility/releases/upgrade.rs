@@ -107,7 +107,7 @@ async fn the_downgrade_window_outlasts_a_restart_and_ends_with_one_audit_record(
         node.status().await.cluster_version == Some(ClusterVersion::NEWEST)
     })
     .await;
-    assert!(!node.client().finalize_upgrade().await.unwrap().raised);
+    assert!(!node.client().admin().finalize_upgrade().await.unwrap().raised);
     let audit = node.get("/audit").body;
     assert_eq!(audit.matches("the downgrade window has ended").count(), 1, "{audit}");
 }

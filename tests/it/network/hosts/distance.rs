@@ -21,7 +21,7 @@ const FARTHEST: usize = 2;
 /// How long what one node says takes to another one and back.
 async fn round_trip(cluster: &Cluster, from: usize, to: usize) -> Duration {
     let node = &cluster.nodes[from];
-    let report = node.client().inspect_node(NodeId(node.id)).await.expect("a node tells of itself");
+    let report = node.client().admin().inspect_node(NodeId(node.id)).await.expect("a node tells of itself");
     let path = report.peers.iter().find(|path| path.node_id.0 == cluster.nodes[to].id);
     Duration::from_micros(path.and_then(|path| path.rtt_us).expect("the two are connected"))
 }
@@ -51,7 +51,7 @@ async fn a_cluster_whose_nodes_are_far_apart_keeps_its_leader_and_follows_one_th
         let id = NodeId(cluster.nodes[leads].id);
         println!("phase: host {leads} leads");
         if cluster.leader().await != leads {
-            let led = cluster.client().transfer_leader(Some(id)).await;
+            let led = cluster.client().admin().transfer_leader(Some(id)).await;
             assert_eq!(led.expect("it takes the leadership"), id);
         }
         let term = cluster.nodes[leads].status().await.term;

@@ -37,7 +37,7 @@ async fn idle_members_send_little_besides_heartbeats_and_notice_a_dead_one() {
     let (follower, gone) = (&cluster.nodes[(leader + 1) % 3], (leader + 2) % 3);
     hosts[gone].cut();
     eventually("all their connections have ended", async || {
-        let report = follower.client().inspect_node(NodeId(follower.id)).await.unwrap();
+        let report = follower.client().admin().inspect_node(NodeId(follower.id)).await.unwrap();
         report.peers.iter().any(|peer| peer.node_id.0 == cluster.nodes[gone].id && peer.path_type.is_none())
     })
     .await;

@@ -53,7 +53,7 @@ async fn hosts_without_a_common_ip_version_meet_at_the_relay_of_one_that_has_bot
         node(1, &hosts[0], both[0]).with_flags(["--serve-relay", "[::]:4602", "--bootstrap", "auto"]);
     first.start();
     first.client().put(key("a"), value("b")).await.expect("the first node leads");
-    let ticket = first.client().new_ticket(600, 2).await.unwrap().ticket;
+    let ticket = first.client().admin().new_ticket(600, 2).await.unwrap().ticket;
     let second = node(2, &hosts[1], both[0]).at_iroh_addr((Ipv6Addr::UNSPECIFIED, 4_601).into());
     let others = [second, node(3, &hosts[2], both[1])].map(|node| {
         let mut node = node.without_id().with_flags(["--join", &ticket]);

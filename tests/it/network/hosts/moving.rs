@@ -110,7 +110,7 @@ async fn a_learner_that_moves_while_the_leader_is_away_is_followed_when_it_is_ba
     let dir = hosts.dir();
     let mut learner = hosts[1].node(2, dir.path(), &["--peer", &cluster.nodes[0].endpoint()]);
     learner.start();
-    cluster.nodes[0].client().add_learner(learner.endpoint()).await.expect("a learner can be added");
+    cluster.nodes[0].client().admin().add_learner(learner.endpoint()).await.expect("a learner can be added");
     learner.wait_until_ready();
 
     // A learner stands for no election, so nothing but its hello leads the leader to it.

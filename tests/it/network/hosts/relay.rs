@@ -47,7 +47,11 @@ async fn with_direct_paths_cut_the_cluster_works_through_its_own_relay_and_retur
     let mut cluster = Cluster::form(dir, nodes).await;
     // The relay's own node is to have no part in what the others say to each other.
     let client = cluster.client();
-    client.set_voters([2, 3, 4].map(NodeId).into()).await.expect("the relay's node gives its vote up");
+    client
+        .admin()
+        .set_voters([2, 3, 4].map(NodeId).into())
+        .await
+        .expect("the relay's node gives its vote up");
     eventually("all paths are direct", async || all_meet(PathType::Direct, &cluster.nodes).await).await;
     let load = Load::start(&client);
     load.progress(100).await;
@@ -88,7 +92,7 @@ async fn with_direct_paths_cut_the_cluster_works_through_its_own_relay_and_retur
 
 /// Whether `node` has no connection to any other member.
 async fn is_alone(node: &Node) -> bool {
-    let report = node.client().inspect_node(NodeId(node.id)).await;
+    let report = node.client().admin().inspect_node(NodeId(node.id)).await;
     report.is_ok_and(|report| report.peers.iter().all(|peer| peer.path_type.is_none()))
 }
 
@@ -144,7 +148,7 @@ async fn a_relay_only_cluster_works_and_a_new_node_joins_it_with_a_ticket() {
     nodes.push(newcomer);
     let first = client_of([nodes[0].http()]);
     for mut node in nodes.drain(1..).collect::<Vec<_>>() {
-        let ticket = first.new_ticket(600, 1).await.expect("a ticket is made").ticket;
+        let ticket = first.admin().new_ticket(600, 1).await.expect("a ticket is made").ticket;
         node = node.without_id().with_flags(["--join".to_owned(), ticket]);
         node.start();
         nodes.push(node);
@@ -231,7 +235,7 @@ async fn the_relay_admits_members_only() {
 
     println!("phase: a member is removed");
     let change = MembershipChange { remove: [NodeId(3)].into(), ..MembershipChange::default() };
-    client_of([relay.http()]).change_membership(change).await.expect("two of three stay");
+    client_of([relay.http()]).admin().change_membership(change).await.expect("two of three stay");
     eventually("the removed node is cut off", async || connections() == 2.0).await;
     let key = std::fs::read_to_string(cluster.nodes[2].dir.join("iroh-secret-key")).unwrap();
     let key: SecretKey = key.trim().parse().expect("the file holds a key");

@@ -1,34 +1,19 @@
-//! Client methods for access control. They can:
+//! The operator's calls for access control. They can:
 //!
 //! - Register, list and revoke the cluster's clients, and replace their tokens.
 //! - Read the auth revision, a number that rises whenever users or permissions change.
-//! - Read the audit log, and ask who the caller is.
+//! - Read the audit log.
 
-use aspen_model::json::{
-    AuditForm, ClientsForm, NewClient, NewClientForm, RightsForm, RotateTokenForm, SessionForm,
-};
+use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm, RotateTokenForm, SessionForm};
 use bytes::Bytes;
 use hyper::Method;
 use serde::de::{Error, IgnoredAny};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 use uuid::Uuid;
 
-use super::request::{Call, Deadline, Repeat};
-use super::{ClientError, Effect, KvClient, to_json};
-
-/// The reply of `/whoami`.
-#[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Caller {
-    /// `node_token`, `client`, `user` or `anonymous`.
-    pub kind: String,
-    /// The name of the client or the user.
-    pub name: Option<String>,
-    /// The caller's permissions. Nodes before release 0.1.9 do not report them.
-    pub rights: Option<RightsForm>,
-    /// The permissions of the tunnel that has carried a token. They limit the caller too.
-    pub tunnel_rights: Option<RightsForm>,
-}
+use super::Admin;
+use crate::request::{Call, Deadline, Repeat};
+use crate::{ClientError, Effect, to_json};
 
 /// The reply of `/v3/auth/status`.
 #[derive(Deserialize)]
@@ -46,24 +31,15 @@ fn client_path(name: &str) -> String {
     name.bytes().fold("/clients/".to_owned(), |path, byte| format!("{path}%{byte:02x}"))
 }
 
-impl KvClient {
+impl Admin<'_> {
     /// Registers a new client with the cluster. Returns the credential that the new client needs, if any: a
     /// bearer token, or a ticket with which it registers its public key.
     ///
     /// # Errors
     ///
     /// See [`ClientError`].
-    pub async fn add_client(&self, client: &NewClientForm) -> Result<NewClient, ClientError> {
+    pub async fn add_client(self, client: &NewClientForm) -> Result<NewClient, ClientError> {
         self.change("/clients", to_json(client)).await
-    }
-
-    /// Asks whose credentials this client has.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    #[doc(hidden)]
-    pub async fn caller(&self) -> Result<Caller, ClientError> {
-        self.fetch("/whoami").await
     }
 
     /// Lists the clients that are registered with the cluster.
@@ -71,17 +47,17 @@ impl KvClient {
     /// # Errors
     ///
     /// See [`ClientError`].
-    pub async fn clients(&self) -> Result<ClientsForm, ClientError> {
-        self.fetch("/clients").await
+    pub async fn clients(self) -> Result<ClientsForm, ClientError> {
+        self.client.fetch("/clients").await
     }
 
     /// Revokes the credential of the registered client `name`: its public key, token or ticket.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn revoke_client(&self, name: &str) -> Result<(), ClientError> {
-        let call = self.call(Method::DELETE, client_path(name), Bytes::new(), Repeat::Never);
-        self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
+    pub async fn revoke_client(self, name: &str) -> Result<(), ClientError> {
+        let call = self.client.call(Method::DELETE, client_path(name), Bytes::new(), Repeat::Never);
+        self.client.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 
     /// Gives the registered client `name` a new token, and ends its old one. The client keeps its
@@ -92,14 +68,14 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`.
-    pub async fn rotate_client_token(&self, name: &str, token: &str) -> Result<(), ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
-        self.learn_a_revision(deadline).await?;
+    pub async fn rotate_client_token(self, name: &str, token: &str) -> Result<(), ClientError> {
+        let deadline = Deadline::after(self.client.inner.timeout);
+        self.client.learn_a_revision(deadline).await?;
         let mut form = RotateTokenForm::new(token);
-        form.session = Some(SessionForm { id: Uuid::new_v4(), sequence: 1, since: self.seen().0 });
+        form.session = Some(SessionForm { id: Uuid::new_v4(), sequence: 1, since: self.client.seen().0 });
         let path = client_path(name) + "/token";
         let call = Call::new(Method::POST, path, to_json(&form), Repeat::WithSession, deadline);
-        self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
+        self.client.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 
     /// Reads the auth revision: a number that rises whenever users, roles or clients change, or
@@ -108,19 +84,20 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. This call uses a route of etcd's API, whose errors have another format. So a
     /// refusal is returned as [`ClientError::NotUnderstood`] with its HTTP status.
-    pub async fn auth_revision(&self) -> Result<u64, ClientError> {
+    pub async fn auth_revision(self) -> Result<u64, ClientError> {
         let body = Bytes::from_static(b"{}");
-        let call = self.call(Method::POST, "/v3/auth/status", body, Repeat::Concurrently);
-        Ok(self.send::<AuthStatus>(call).await?.revision)
+        let call = self.client.call(Method::POST, "/v3/auth/status", body, Repeat::Concurrently);
+        Ok(self.client.send::<AuthStatus>(call).await?.revision)
     }
 
     /// The newest records of the audit log.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn audit(&self, limit: usize) -> Result<AuditForm, ClientError> {
+    pub async fn audit(self, limit: usize) -> Result<AuditForm, ClientError> {
         // This request needs no quorum: a member without one answers with the audit records that it has.
-        let call = self.call(Method::GET, format!("/audit?limit={limit}"), Bytes::new(), Repeat::Freely);
-        self.send(Call { probes_first: true, ..call }).await
+        let call =
+            self.client.call(Method::GET, format!("/audit?limit={limit}"), Bytes::new(), Repeat::Freely);
+        self.client.send(Call { probes_first: true, ..call }).await
     }
 }

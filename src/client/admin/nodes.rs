@@ -1,5 +1,5 @@
-//! Client methods that operate on one particular node. The request can go to any member, which forwards it to
-//! that node.
+//! The operator's calls that operate on one particular node. The request can go to any member, which forwards
+//! it to that node.
 //!
 //! All of these operations are safe to retry: the node repeats the work, or finds it done.
 
@@ -8,24 +8,25 @@ use aspen_model::status::MemberReport;
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, SnapshotMade};
 use bytes::Bytes;
 
-use super::request::Repeat;
-use super::{ClientError, KvClient, to_json};
+use super::Admin;
+use crate::request::Repeat;
 use crate::retry::Decodable;
+use crate::{ClientError, to_json};
 
-impl KvClient {
+impl Admin<'_> {
     /// Returns a node's report on its own state, as `aspen node show` does.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn inspect_node(&self, node_id: NodeId) -> Result<MemberReport, ClientError> {
-        self.fetch(format!("/nodes/{node_id}")).await
+    pub async fn inspect_node(self, node_id: NodeId) -> Result<MemberReport, ClientError> {
+        self.client.fetch(format!("/nodes/{node_id}")).await
     }
 
     /// Makes a node take a snapshot of its state, and waits until it is done.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn snapshot_node(&self, node_id: NodeId) -> Result<SnapshotMade, ClientError> {
+    pub async fn snapshot_node(self, node_id: NodeId) -> Result<SnapshotMade, ClientError> {
         self.operate(node_id, "snapshot", Bytes::new()).await
     }
 
@@ -33,7 +34,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn compact_files_of(&self, node_id: NodeId) -> Result<FilesCompacted, ClientError> {
+    pub async fn compact_files_of(self, node_id: NodeId) -> Result<FilesCompacted, ClientError> {
         self.operate(node_id, "compact-files", Bytes::new()).await
     }
 
@@ -42,7 +43,7 @@ impl KvClient {
     /// # Errors
     ///
     /// See [`ClientError`].
-    pub async fn elect_node(&self, node_id: NodeId) -> Result<Election, ClientError> {
+    pub async fn elect_node(self, node_id: NodeId) -> Result<Election, ClientError> {
         self.operate(node_id, "elect", Bytes::new()).await
     }
 
@@ -51,7 +52,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn transfer_leader_from(
-        &self,
+        self,
         node_id: NodeId,
         to: Option<NodeId>,
     ) -> Result<Election, ClientError> {
@@ -63,7 +64,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn set_log_filter_of(
-        &self,
+        self,
         node_id: NodeId,
         filter: Option<String>,
     ) -> Result<LogFilterSet, ClientError> {
@@ -74,16 +75,16 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn support_bundle_of(&self, node_id: NodeId) -> Result<serde_json::Value, ClientError> {
-        self.fetch(format!("/nodes/{node_id}/support-bundle")).await
+    pub async fn support_bundle_of(self, node_id: NodeId) -> Result<serde_json::Value, ClientError> {
+        self.client.fetch(format!("/nodes/{node_id}/support-bundle")).await
     }
 
     async fn operate<R: Decodable>(
-        &self,
+        self,
         node_id: NodeId,
         operation: &str,
         body: Bytes,
     ) -> Result<R, ClientError> {
-        self.send(self.slow_call(format!("/nodes/{node_id}/{operation}"), body, Repeat::Freely)).await
+        self.client.send(self.slow_call(format!("/nodes/{node_id}/{operation}"), body, Repeat::Freely)).await
     }
 }

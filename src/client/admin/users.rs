@@ -1,4 +1,4 @@
-//! Client methods that log in, manage users and roles, and enable or disable authentication.
+//! The operator's calls that manage users and roles, and that enable or disable authentication.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
+use super::Admin;
 use crate::gateway::Subject;
-use crate::request::{Call, Deadline, Repeat};
-use crate::token::HttpToken;
+use crate::request::{Call, Repeat};
+use crate::{ClientError, Effect, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
 /// One type for parsing any reply about users and roles. All fields have defaults, because each reply uses
 /// only some, and etcd's JSON gateway omits empty ones.
@@ -47,22 +47,12 @@ fn base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error>
     BASE64.decode(String::deserialize(deserializer)?.as_bytes()).map(Bytes::from).map_err(D::Error::custom)
 }
 
-impl KvClient {
-    /// Logs in now instead of at the first request, and returns the resulting bearer token. Returns `None` if
-    /// the cluster has authentication disabled. A client without a user name and password just returns its
-    /// configured token, if any.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn log_in(&self) -> Result<Option<HttpToken>, ClientError> {
-        self.inner.http.token(Deadline::after(self.inner.timeout)).await
-    }
-
+impl Admin<'_> {
     /// Whether clients must log in.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn is_auth_enabled(&self) -> Result<bool, ClientError> {
+    pub async fn is_auth_enabled(self) -> Result<bool, ClientError> {
         Ok(self.read_auth("status", Subject::default(), json!({})).await?.enabled)
     }
 
@@ -70,7 +60,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn enable_auth(&self) -> Result<(), ClientError> {
+    pub async fn enable_auth(self) -> Result<(), ClientError> {
         self.change_auth("enable", Subject::default(), json!({})).await
     }
 
@@ -79,7 +69,7 @@ impl KvClient {
     /// # Errors
     ///
     /// See [`ClientError`].
-    pub async fn disable_auth(&self) -> Result<(), ClientError> {
+    pub async fn disable_auth(self) -> Result<(), ClientError> {
         self.change_auth("disable", Subject::default(), json!({})).await
     }
 
@@ -87,7 +77,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn users(&self) -> Result<Vec<String>, ClientError> {
+    pub async fn users(self) -> Result<Vec<String>, ClientError> {
         Ok(self.read_auth("user/list", Subject::default(), json!({})).await?.users)
     }
 
@@ -95,7 +85,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn roles_of(&self, user: &str) -> Result<Vec<String>, ClientError> {
+    pub async fn roles_of(self, user: &str) -> Result<Vec<String>, ClientError> {
         Ok(self.read_auth("user/get", about(user, ""), json!({ "name": user })).await?.roles)
     }
 
@@ -103,7 +93,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn add_user(&self, user: &str, password: Option<&str>) -> Result<(), ClientError> {
+    pub async fn add_user(self, user: &str, password: Option<&str>) -> Result<(), ClientError> {
         let request = match password {
             Some(password) => json!({ "name": user, "password": password }),
             None => json!({ "name": user, "options": { "no_password": true } }),
@@ -115,7 +105,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn set_password(&self, user: &str, password: &str) -> Result<(), ClientError> {
+    pub async fn set_password(self, user: &str, password: &str) -> Result<(), ClientError> {
         self.change_auth("user/changepw", about(user, ""), json!({ "name": user, "password": password }))
             .await
     }
@@ -124,7 +114,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn delete_user(&self, user: &str) -> Result<(), ClientError> {
+    pub async fn delete_user(self, user: &str) -> Result<(), ClientError> {
         self.change_auth("user/delete", about(user, ""), json!({ "name": user })).await
     }
 
@@ -132,7 +122,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn grant_role(&self, user: &str, role: &str) -> Result<(), ClientError> {
+    pub async fn grant_role(self, user: &str, role: &str) -> Result<(), ClientError> {
         self.change_auth("user/grant", about(user, role), json!({ "user": user, "role": role })).await
     }
 
@@ -140,7 +130,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn revoke_role(&self, user: &str, role: &str) -> Result<(), ClientError> {
+    pub async fn revoke_role(self, user: &str, role: &str) -> Result<(), ClientError> {
         self.change_auth("user/revoke", about(user, role), json!({ "name": user, "role": role })).await
     }
 
@@ -148,7 +138,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn roles(&self) -> Result<Vec<String>, ClientError> {
+    pub async fn roles(self) -> Result<Vec<String>, ClientError> {
         Ok(self.read_auth("role/list", Subject::default(), json!({})).await?.roles)
     }
 
@@ -156,7 +146,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, ClientError> {
+    pub async fn permissions_of(self, role: &str) -> Result<Vec<Permission>, ClientError> {
         let listed = self.read_auth("role/get", about("", role), json!({ "role": role })).await?;
         let permission =
             |PermissionForm { access, key, range_end }| Permission { perm_type: access, key, range_end };
@@ -167,7 +157,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn add_role(&self, role: &str) -> Result<(), ClientError> {
+    pub async fn add_role(self, role: &str) -> Result<(), ClientError> {
         self.change_auth("role/add", about("", role), json!({ "name": role })).await
     }
 
@@ -175,7 +165,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn delete_role(&self, role: &str) -> Result<(), ClientError> {
+    pub async fn delete_role(self, role: &str) -> Result<(), ClientError> {
         self.change_auth("role/delete", about("", role), json!({ "role": role })).await
     }
 
@@ -184,7 +174,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn grant_permission(
-        &self,
+        self,
         role: &str,
         access: permission::Type,
         range: &KeyRange,
@@ -203,7 +193,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn revoke_permission(&self, role: &str, range: &KeyRange) -> Result<(), ClientError> {
+    pub async fn revoke_permission(self, role: &str, range: &KeyRange) -> Result<(), ClientError> {
         let (key, end) = (BASE64.encode(&range.key), BASE64.encode(&range.range_end));
         self.change_auth(
             "role/revoke",
@@ -213,11 +203,11 @@ impl KvClient {
         .await
     }
 
-    async fn read_auth(&self, method: &str, subject: Subject, request: Value) -> Result<Listed, ClientError> {
-        self.send(self.auth_call(method, subject, &request)).await
+    async fn read_auth(self, method: &str, subject: Subject, request: Value) -> Result<Listed, ClientError> {
+        self.client.send(self.auth_call(method, subject, &request)).await
     }
 
-    async fn change_auth(&self, method: &str, subject: Subject, request: Value) -> Result<(), ClientError> {
+    async fn change_auth(self, method: &str, subject: Subject, request: Value) -> Result<(), ClientError> {
         let call = Call {
             repeat: Repeat::Never,
             probes_first: true,
@@ -225,12 +215,16 @@ impl KvClient {
             attempt_timeout: Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS),
             ..self.auth_call(method, subject, &request)
         };
-        self.send::<IgnoredAny>(call).await.map(drop)
+        self.client.send::<IgnoredAny>(call).await.map(drop)
     }
 
-    fn auth_call(&self, method: &str, subject: Subject, request: &Value) -> Call {
-        let call =
-            self.call(Method::POST, format!("/v3/auth/{method}"), to_json(request), Repeat::Concurrently);
+    fn auth_call(self, method: &str, subject: Subject, request: &Value) -> Call {
+        let call = self.client.call(
+            Method::POST,
+            format!("/v3/auth/{method}"),
+            to_json(request),
+            Repeat::Concurrently,
+        );
         Call { gateway: Some(subject), ..call }
     }
 }
