@@ -45,6 +45,8 @@ pub(crate) enum ApiError {
     OwnSuccessor { node_id: NodeId },
     #[error("{name} must be from 1 to {max}, but is {given}")]
     OutOfBounds { name: &'static str, given: u64, max: u64 },
+    #[error("this node writes backups in format 3 or 4, and not in format {given}")]
+    BackupFormat { given: u32 },
     #[error(
         "the history does not reach back to that time: earlier revisions are compacted, or have no times"
     )]
@@ -130,6 +132,7 @@ impl ApiError {
             | Self::BinaryChange { .. }
             | Self::CatalogLost { .. }
             | Self::OutOfBounds { .. }
+            | Self::BackupFormat { .. }
             | Self::BadNodeId(_)
             | Self::BadTicketId(_)
             | Self::BadPath { .. }
@@ -191,6 +194,10 @@ impl ApiError {
                 "pass the ticket of another node. A machine that lost its data and can heal needs no command: the leader removes its old ID, and assigns a new one. `aspen member list` shows whether that has happened, and `aspen doctor` what it waits for",
             ),
             Self::OutOfBounds { .. } => (code::BAD_REQUEST, "send a number in that range"),
+            Self::BackupFormat { .. } => (
+                code::BAD_REQUEST,
+                "ask for format 3 or 4. Formats 1 and 2 lack users and authentication, so they are only read",
+            ),
             Self::TimeTooOld { .. } => {
                 (code::TIME_TOO_OLD, "use a later time, a revision that `aspen history` lists, or a backup")
             }

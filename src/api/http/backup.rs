@@ -44,11 +44,9 @@ const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
 pub(crate) struct Query {
-    /// The backup format version that the client asks for. The default is 1, because `aspen backup` of
-    /// release 0.1.1 omits this parameter and can read only format 1.
+    /// The backup format version that the client asks for. The default is `PLAIN_VERSION`.
     format: Option<u32>,
     /// The newest backup format version that the client can read. The node may choose it instead of `format`.
-    /// Nodes on release 0.1.3 ignore this parameter.
     max_format: Option<u32>,
 }
 
@@ -56,8 +54,14 @@ pub(crate) struct Query {
 ///
 /// Before cluster version 5, `max_format` cannot raise the result above `PLAIN_VERSION`, because a member
 /// could still be downgraded to a release that cannot read newer formats.
-fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
-    ApiError::ensure_within("format", format.into(), VERSION.into())?;
+fn choose_format(shared: &Shared, format: Option<u32>, max_format: Option<u32>) -> Result<u32, ApiError> {
+    let format = format.unwrap_or(PLAIN_VERSION);
+    if !(PLAIN_VERSION..=VERSION).contains(&format) {
+        return Err(ApiError::BackupFormat { given: format });
+    }
+    if let Some(given) = max_format.filter(|max_format| *max_format < PLAIN_VERSION) {
+        return Err(ApiError::BackupFormat { given });
+    }
     let is_upgraded = shared.api.cluster.status().cluster_version >= Some(ClusterVersion::FIFTH);
     let newest = if is_upgraded { VERSION } else { PLAIN_VERSION };
     Ok(max_format.map_or(format, |max_format| max_format.min(newest).max(format)))
@@ -72,7 +76,7 @@ pub(crate) async fn backup(
     headers: HeaderMap,
     QueryParams(query): QueryParams<Query>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let format = choose_format(&shared, query.format.unwrap_or(1), query.max_format)?;
+    let format = choose_format(&shared, query.format, query.max_format)?;
     let chunks = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?, format)).await?;
     Ok(send(&shared, &sender, &headers, chunks))
 }
@@ -85,8 +89,7 @@ pub(crate) struct At {
     max_format: Option<u32>,
 }
 
-/// Streams a backup of the state at an earlier revision. This is a separate route and not a parameter of
-/// `/backup`, because older nodes would ignore the parameter and send the current state.
+/// Streams a backup of the state at an earlier revision.
 pub(crate) async fn backup_at(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -95,7 +98,7 @@ pub(crate) async fn backup_at(
     QueryParams(At { revision, format, max_format }): QueryParams<At>,
 ) -> Result<Response, ApiError> {
     let kv = &shared.service_for("backups of earlier revisions")?.kv;
-    let format = choose_format(&shared, format.unwrap_or(PLAIN_VERSION), max_format)?;
+    let format = choose_format(&shared, format, max_format)?;
     let begun = kv.backup_at(origin(&shared).await?, Revision(revision.get()), format);
     let chunks = audit.run("backup", &format!("of revision {revision}"), begun).await?;
     Ok(send(&shared, &sender, &headers, chunks))

@@ -134,7 +134,7 @@ def clients(api):
 
 
 def backup(api):
-    assert api("GET /backup", query={"format": 2}).startswith(b"ASPENBAK")
+    assert api("GET /backup", query={"format": 3}).startswith(b"ASPENBAK")
     api("POST /backup/stored", {"location": "/mnt/backup/monday.aspen"})
     assert "catalog" not in api("GET /backup/catalog", query={"known": api("GET /backup/catalog")["checksum"]})
     api("POST /backup/progress", {"behind_ms": 3000})

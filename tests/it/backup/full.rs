@@ -432,25 +432,29 @@ async fn backup_of_0_1_0_is_checked_and_restored_also_in_a_cluster_of_version_1(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_has_format_1_unless_the_client_names_a_newer_one() {
+async fn plain_download_has_the_roles_and_formats_without_them_are_refused() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, file) = (&cluster.nodes[0], cluster.dir().join("backup"));
     node.put("key", "value");
+    node.post("/v3/auth/role/add", &json!({ "name": "auditor" })).ok();
 
     // HTTP/1.0 has the body sent as it is, without chunks.
     let (mut stream, mut answer) = (crate::support::http::connect(node.http()), Vec::new());
     stream.write_all(b"GET /backup HTTP/1.0\r\nhost: localhost\r\n\r\n").unwrap();
     stream.read_to_end(&mut answer).unwrap();
     let body = &answer[answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4..];
-    assert_eq!(body[..12], *b"ASPENBAK\x01\0\0\0");
+    assert_eq!(body[..12], *b"ASPENBAK\x03\0\0\0");
     fs::write(&file, body).unwrap();
     assert_ends(&run(&cluster, &["backup", "--check", path(&file)]).await, 0, &["1 key at"]);
 
-    let restored = run(&cluster, &["restore", path(&file), "--replace"]).await;
-    assert_ends(&restored, 0, &["older format without users"]);
+    let other = Cluster::start(1, &[]).await;
+    assert_ends(&run(&other, &["restore", path(&file)]).await, 0, &[]);
+    assert_eq!(other.nodes[0].post("/v3/auth/role/list", &json!({})).ok()["roles"], json!(["auditor"]));
 
-    let refused = node.get("/backup?format=5");
-    assert!(refused.status == 400 && refused.body.contains("from 1 to 4"), "{refused:?}");
+    for query in ["?format=1", "?format=2", "?format=5", "?max_format=2", "/at?revision=2&format=2"] {
+        let refused = node.get(&format!("/backup{query}"));
+        assert!(refused.status == 400 && refused.body.contains("in format 3 or 4"), "{query}: {refused:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@
 //!
 //! The header is a [`BackupHeader`] in postcard. Format 4 has [compressed] rows, and format 3 [plain
 //! ones](super::row). Format 2 is format 3 without the catalog, and format 1 is in [`legacy_backup`]. The
-//! decoder returns plain rows for all.
+//! decoder returns plain rows for all. Formats 1 and 2 are only read.
 //!
 //! # Invariants
 //! Keys are strictly ascending, so none appears twice. The decoder holds at most the catalog, one block, that
@@ -30,7 +30,7 @@ pub(super) const MAGIC: Magic = *b"ASPENBAK";
 pub const VERSION: u32 = 4;
 
 /// The newest backup format with uncompressed rows. It is also the first with a catalog of leases, users,
-/// roles and clients. Releases 0.1.2 and 0.1.3 can read it.
+/// roles and clients.
 pub const PLAIN_VERSION: u32 = 3;
 
 /// The header of a backup. Its layout must stay stable.

@@ -1,4 +1,4 @@
-//! Converts a backup to an older, uncompressed format while it is sent, so that a member's disk never has to
+//! Converts a backup to the uncompressed format 3 while it is sent, so that a member's disk never has to
 //! hold the decompressed values.
 //!
 //! # Invariants
@@ -11,19 +11,20 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
 use super::compressed::EXPANDED_MAX_BYTES;
-use super::format::{BackupDecoder, Decoded, VERSION};
+use super::format::{BackupDecoder, Decoded, PLAIN_VERSION, VERSION};
 use super::row::rows_of;
 use super::writer::BackupWriter;
 use crate::runtime;
 
 type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
-/// Turns a backup of the newest format into one of `format`, which is from 1 to [`VERSION`].
+/// Turns a backup of the newest format into one of `format`, which is [`PLAIN_VERSION`] or [`VERSION`].
 pub fn in_format(format: u32, pieces: Pieces) -> Pieces {
     if format == VERSION {
         return pieces;
     }
-    let parts = stream::try_unfold((Conversion::to(format), pieces), next_part);
+    assert_eq!(format, PLAIN_VERSION, "earlier formats are only read");
+    let parts = stream::try_unfold((Conversion::default(), pieces), next_part);
     parts.map_ok(|part| stream::iter(split(part).map(Ok))).try_flatten().boxed()
 }
 
@@ -49,24 +50,20 @@ fn split(mut part: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(EXPANDED_MAX_BYTES))))
 }
 
+#[derive(Default)]
 struct Conversion {
-    format: u32,
     decoder: BackupDecoder,
     writer: Option<BackupWriter<Vec<u8>>>,
 }
 
 impl Conversion {
-    fn to(format: u32) -> Self {
-        Self { format, decoder: BackupDecoder::default(), writer: None }
-    }
-
     /// Converts the backup's next part (header, chunk or trailer), and returns the resulting bytes, which may
     /// be empty. Returns `None` if the decoder needs more input.
     fn next_part(&mut self) -> io::Result<Option<Bytes>> {
         let Some(part) = self.decoder.next_part().map_err(io::Error::other)? else { return Ok(None) };
         if let Decoded::Header(header) = part {
             let catalog = self.decoder.catalog().expect("the newest format has a catalog");
-            self.writer = Some(BackupWriter::begin_as(Vec::new(), self.format, header, catalog)?);
+            self.writer = Some(BackupWriter::begin(Vec::new(), header, catalog)?);
         }
         let writer = self.writer.as_mut().expect("the decoder returns the header first");
         match part {
@@ -78,7 +75,7 @@ impl Conversion {
     }
 }
 
-/// Writes a backup of `tables`, converts it to format 3 as for an older client, and appends the result to
+/// Writes a backup of `tables`, converts it to format 3, and appends the result to
 /// `out`.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write(
@@ -86,7 +83,7 @@ pub(crate) fn write(
     origin: aspen_model::BackupOrigin,
     out: &mut Vec<u8>,
 ) -> io::Result<()> {
-    let (mut compressed, mut conversion) = (Vec::new(), Conversion::to(super::PLAIN_VERSION));
+    let (mut compressed, mut conversion) = (Vec::new(), Conversion::default());
     super::BackupPlan::from(origin).write(tables, None, &mut compressed)?;
     conversion.decoder.feed(&compressed);
     while let Some(part) = conversion.next_part()? {

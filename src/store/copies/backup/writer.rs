@@ -28,9 +28,7 @@ fn begin<W: Write>(
 ) -> io::Result<ChunkWriter<W>> {
     out.write_all(&MAGIC)?;
     out.write_all(&format.to_le_bytes())?;
-    if format >= PLAIN_VERSION {
-        catalog::write(&mut out, catalog)?;
-    }
+    catalog::write(&mut out, catalog)?;
     let encoded = postcard::to_stdvec(&header).expect("a header has only types that postcard can encode");
     ChunkWriter::after_start(out, &encoded)
 }
@@ -150,7 +148,7 @@ impl<W: Write> StateWriter<W> {
     }
 }
 
-/// Writes an uncompressed backup, by default in format 3. It holds one chunk in memory.
+/// Writes an uncompressed backup, which has format 3. It holds one chunk in memory.
 pub struct BackupWriter<W> {
     chunks: ChunkWriter<W>,
     rows: Rows,
@@ -163,19 +161,7 @@ impl<W: Write> BackupWriter<W> {
     /// # Errors
     /// The I/O errors of `out`, and `InvalidData` if the catalog is invalid or too large.
     pub fn begin(out: W, header: BackupHeader, catalog: &BackupCatalog) -> io::Result<Self> {
-        Self::begin_as(out, PLAIN_VERSION, header, catalog)
-    }
-
-    /// Like [`Self::begin`], but for any of the uncompressed formats, 1 to 3. Format 1 is written with the
-    /// row layout of release 0.1.1.
-    pub(super) fn begin_as(
-        out: W,
-        format: u32,
-        header: BackupHeader,
-        catalog: &BackupCatalog,
-    ) -> io::Result<Self> {
-        assert!((1..=PLAIN_VERSION).contains(&format), "format {format} has no plain rows");
-        let chunks = begin(out, format, header, catalog)?;
+        let chunks = begin(out, PLAIN_VERSION, header, catalog)?;
         Ok(Self { chunks, rows: Rows::at(header.revision), declared_keys: header.keys })
     }
 

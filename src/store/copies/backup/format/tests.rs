@@ -76,25 +76,36 @@ fn start_and_rows_of_the_form_are_stable() {
 }
 
 #[tokio::test]
-async fn older_formats_have_the_same_parts_and_fail_if_their_source_is_cut() {
-    let convert = |format, bytes: &[u8]| {
+async fn format_3_has_the_same_parts_and_fails_if_its_source_is_cut() {
+    let convert = |bytes: &[u8]| {
         let pieces = Vec::from_iter(bytes.chunks(37).map(Bytes::copy_from_slice).map(Ok));
-        in_format(format, futures::stream::iter(pieces).boxed()).try_collect::<Vec<_>>()
+        in_format(PLAIN_VERSION, futures::stream::iter(pieces).boxed()).try_collect::<Vec<_>>()
     };
     let lengths = [0, 100_000, 100_000, 100_000, 600_000, 5];
     let whole = compressed_of(&lengths, true);
     let parts = decode([&whole[..]]).unwrap();
     assert!(matches!(parts[5], Decoded::End(BackupTotals { keys: 6, chunks: 4, .. })));
-    for format in 1..=PLAIN_VERSION {
-        let pieces = convert(format, &whole).await.unwrap();
-        assert!(pieces.iter().all(|piece| (1..=SNAPSHOT_CHUNK_MAX_BYTES).contains(&piece.len())));
-        let (older, mut decoder) = (pieces.concat(), BackupDecoder::default());
-        assert!(u32::from(older[8]) == format && decode([&older[..]]).unwrap() == parts, "format {format}");
+    let pieces = convert(&whole).await.unwrap();
+    assert!(pieces.iter().all(|piece| (1..=SNAPSHOT_CHUNK_MAX_BYTES).contains(&piece.len())));
+    let (plain, mut decoder) = (pieces.concat(), BackupDecoder::default());
+    assert!(plain[8] == 3 && decode([&plain[..]]).unwrap() == parts);
+    decoder.feed(&plain);
+    decoder.next_part().unwrap();
+    assert_eq!(decoder.catalog().unwrap().leases, [BackupLease { id: 7, ttl_s: 60 }]);
+    assert!(convert(&whole[..whole.len() - 1]).await.is_err());
+}
+
+#[test]
+fn formats_1_and_2_are_read_as_format_3_without_a_catalog() {
+    let plain = small();
+    let after_start = &plain[blocks::START_BYTES..];
+    let after_catalog = &after_start[catalog::length(after_start).unwrap()..];
+    for format in [1_u32, 2] {
+        let older = [&MAGIC[..], &format.to_le_bytes(), after_catalog].concat();
+        assert_eq!(decode([&older[..]]).unwrap(), decode([&plain[..]]).unwrap(), "format {format}");
+        let mut decoder = BackupDecoder::default();
         decoder.feed(&older);
-        decoder.next_part().unwrap();
-        let leases = decoder.catalog().map(|catalog| catalog.leases.clone());
-        assert_eq!(leases, (format == 3).then(|| vec![BackupLease { id: 7, ttl_s: 60 }]));
-        assert!(convert(format, &whole[..whole.len() - 1]).await.is_err());
+        assert!(decoder.next_part().unwrap().is_some() && decoder.catalog().is_none());
     }
 }
 
