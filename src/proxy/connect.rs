@@ -2,7 +2,7 @@
 //! the caller must set one.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::header::{HOST, PROXY_AUTHORIZATION};
 use hyper::http::request;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -25,7 +25,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
-use crate::{Proxy, authorization, lookup};
+use crate::authorization;
 
 /// The delay between the starts of parallel connection attempts to a host's addresses, as RFC 8305 (Happy
 /// Eyeballs) recommends.
@@ -61,24 +61,6 @@ pub async fn ask(
         request = request.header(PROXY_AUTHORIZATION, credentials);
     }
     exchange(stream, request).await
-}
-
-/// Tests a proxy: connects to it, asks for a tunnel to `target`'s host and port, and returns the HTTP status
-/// of its reply.
-///
-/// # Errors
-///
-/// If the proxy's URL is malformed, or the proxy is unreachable or does not answer in HTTP.
-pub async fn probe_proxy(proxy: &Proxy, tls: Arc<ClientConfig>, target: &Url) -> io::Result<StatusCode> {
-    let url = proxy.url().map_err(io::Error::other)?;
-    let (host, port) = host_and_port(url);
-    let found =
-        lookup::start(host.trim_matches(['[', ']']).to_owned(), port)?.await.map_err(io::Error::other)?;
-    let found =
-        found.map_err(|error| io::Error::other(format!("the name {host} does not resolve ({error})")))?;
-    let stream = connect_any(found.iter().map(SocketAddr::ip).collect(), port).await?;
-    let (host, port) = host_and_port(target);
-    Ok(ask(url, stream, tls, &format!("{host}:{port}")).await?.0.status())
 }
 
 /// Sends an HTTP/1 request with an empty body over `stream`. Returns the response, and the task that drives

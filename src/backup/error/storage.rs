@@ -56,6 +56,8 @@ pub enum StorageError {
     NoEndpoint,
     #[error("invalid S3 endpoint or region: {reason}")]
     Endpoint { reason: String },
+    #[error("{proxy} is not an http:// or https:// URL with percent-encoded credentials")]
+    MalformedProxy { proxy: String },
     #[error(transparent)]
     BadCaFile(#[from] TlsFileError),
     #[error("this system has no CA certificates with which to verify {endpoint}")]
@@ -83,8 +85,8 @@ pub enum StorageError {
 pub enum Failure {
     #[error("{0}")]
     Network(String),
-    #[error("{proxy} answers with status {status}")]
-    Proxy { proxy: String, status: reqwest::StatusCode },
+    #[error("{proxy} answers with status 407")]
+    ProxyLogin { proxy: String },
     #[error("invalid response: {0}")]
     Invalid(String),
     #[error("the response ended before its result")]
@@ -105,8 +107,7 @@ impl Failure {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Network(_) | Self::CutShort | Self::NotVisible => true,
-            Self::Proxy { status, .. } => matches!(status.as_u16(), 408 | 429 | 500..),
-            Self::Invalid(_) => false,
+            Self::ProxyLogin { .. } | Self::Invalid(_) => false,
             Self::Refused { status, code, .. } => {
                 matches!(status, 200 | 408 | 429 | 500 | 502..=504)
                     || matches!(code.as_str(), "RequestTimeout" | "BadDigest" | "IncompleteBody")
@@ -153,9 +154,7 @@ impl Failure {
         match self {
             _ if self.is_full() => "free some space in the store, or raise the bucket's quota",
             _ if self.is_archived() => "bring the object back from the archive with the store's own tool",
-            Self::Proxy { .. } => {
-                "check the proxy's credentials and that it permits the store, or add the store to NO_PROXY"
-            }
+            Self::ProxyLogin { .. } => "check the proxy's credentials, or add the store to NO_PROXY",
             Self::Refused { code, .. } if code == "RequestTimeTooSkewed" => "correct this machine's clock",
             Self::Refused { code, .. } if code == "NoSuchBucket" => "check the bucket's name, or create it",
             Self::Refused { code, .. } if code == "NoSuchKey" => {
@@ -235,6 +234,9 @@ impl StorageError {
             }
             Self::NoEndpoint | Self::Endpoint { .. } => {
                 ("bad_s3_settings", "pass --s3-endpoint https://HOST, or only --s3-region for Amazon S3")
+            }
+            Self::MalformedProxy { .. } => {
+                ("bad_s3_settings", "correct the variable, or add the store to NO_PROXY")
             }
             Self::BadCaFile(_) | Self::NoCaCertificates { .. } => (
                 "bad_tls_file",

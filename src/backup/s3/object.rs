@@ -73,7 +73,7 @@ impl Object {
     /// Builds a signed HTTP request for `action`. The request has no timeout, so the caller must apply one.
     pub(super) fn sign<'a, A: S3Action<'a>>(&self, action: &A) -> RequestBuilder {
         let method: Method = A::METHOD.to_str().parse().expect("it is an HTTP method");
-        self.store.route.direct.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
+        self.store.route.client.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
     }
 
     /// Builds a signed HTTP request for `action`, with a timeout of `RESPONSE_TIMEOUT_MS`. Use it only if the

@@ -22,7 +22,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The shortest time for which a request waits for the store, even if `--timeout` is shorter. It is enough to
-/// try the proxy, and then a direct connection.
+/// open a connection through a proxy.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Timeout for opening a connection, including its DNS lookup and its TLS handshake.
@@ -48,8 +48,7 @@ impl Limits {
     }
 
     /// Returns the timeout for opening a connection. It is less than half of the request's timeout. That
-    /// leaves time to try both the proxy and a direct connection, so that the error can say why each one
-    /// failed.
+    /// leaves time for a second attempt, and lets the error say that no connection was made.
     pub(super) fn connect(self) -> Duration {
         CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
     }

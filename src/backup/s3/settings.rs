@@ -150,17 +150,14 @@ pub(super) fn route(
     // Disable TLS session resumption, because a resumed session would still work after the store's
     // certificate has expired.
     tls.resumption = Resumption::disabled();
-    let builder = || {
-        Client::builder()
-            .tls_backend_preconfigured(tls.clone())
-            .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
-            .connect_timeout(Limits(args.timeout).connect())
-            // Follow no redirects: a signature is valid for only one host, and the backup must not be sent to
-            // any other host.
-            .redirect(redirect::Policy::none())
-    };
-    Route::new(bucket.base_url(), Limits(args.timeout).connect(), &tls, builder, variable)
-        .map_err(|error| StorageError::Endpoint { reason: error.to_string() })
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
+        .connect_timeout(Limits(args.timeout).connect())
+        // Follow no redirects: a signature is valid for only one host, and the backup must not be sent to
+        // any other host.
+        .redirect(redirect::Policy::none());
+    Route::new(bucket.base_url(), builder, variable)
 }
 
 #[cfg(test)]

@@ -95,8 +95,8 @@ async fn a_relay_is_reached_with_the_systems_names_cas_and_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_is_reached_through_a_proxy_or_around_a_useless_one() {
-    let Some(hosts) = Hosts::make(1, "a_store_is_reached_through_a_proxy_or_around_a_useless_one") else {
+async fn a_store_is_reached_through_a_proxy_and_never_around_it() {
+    let Some(hosts) = Hosts::make(1, "a_store_is_reached_through_a_proxy_and_never_around_it") else {
         return;
     };
     let (host, dir) = (&hosts[0], hosts.dir());
@@ -110,18 +110,18 @@ async fn a_store_is_reached_through_a_proxy_or_around_a_useless_one() {
     for (url, proxy, exceptions, failure) in [
         (&named, right.as_str(), "", None),
         (&named, &right, ".test", Some("failed to lookup")),
-        (&named, &wrong, "", Some("in https_proxy answers with status 407")),
+        (&named, &wrong, "", Some("in https_proxy (tunnel error: proxy authorization required")),
         (&named, "127.0.0.1:1", "", Some("in https_proxy (")),
-        (&near, &wrong, "", Some("in https_proxy answers with status 407")),
-        (&near, &forbidding, "", Some("in https_proxy answers with status 403")),
-        (&near, &failing, "", Some("in https_proxy answers with status 503")),
-        (&near, "127.0.0.1:1", "", None),
-        (&near, "socks5://127.0.0.1:1", "", None),
-        (&near, &serve_silence(host).to_string(), "", None),
+        (&near, &forbidding, "", Some("in https_proxy (tunnel error: unsuccessful")),
+        (&near, &failing, "", Some("in https_proxy (tunnel error: unsuccessful")),
+        (&near, "127.0.0.1:1", "", Some("in https_proxy (")),
+        (&near, "127.0.0.1:1", "127.0.0.2", None),
+        (&near, &format!("socks5://me:{PASSWORD}@127.0.0.1:1"), "", Some("in https_proxy is not an http://")),
+        (&near, &serve_silence(host).to_string(), "", Some("in https_proxy (")),
         (&own, &forbidding, "", None),
         (&plain, &wrong, "", Some("in http_proxy answers with status 407")),
         (&plain, &failing, "", Some("status 503")),
-        (&plain, "127.0.0.1:1", "", None),
+        (&plain, "127.0.0.1:1", "", Some("in http_proxy (")),
     ] {
         let variables = [
             ("AWS_ACCESS_KEY_ID", "key"),
