@@ -2,6 +2,7 @@
 
 mod peer;
 
+use aspen_client::parse_error::ParseError;
 use aspen_model::json::{ErrorBody, ErrorForm, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
 use aspen_model::{
     AgentError, AuthError, ClusterError, ClusterId, KvError, NodeId, ParseNodeIdError, ParseTicketIdError,
@@ -64,7 +65,7 @@ pub(crate) enum ApiError {
     )]
     CatalogLost { id: RestoreId },
     #[error("invalid JSON in the request body: {0}")]
-    BadJson(#[from] serde_json::Error),
+    BadJson(#[from] ParseError),
     #[error("cannot read the request body: {reason}")]
     BrokenBody { reason: String },
     #[error("the request body exceeds the limit of {}", ByteSize(*max_bytes as u64))]
@@ -287,7 +288,7 @@ impl ApiError {
     fn details(&self) -> Map<String, Value> {
         let fields: Vec<(&str, Value)> = match self {
             Self::BadJson(error) => {
-                vec![("line", error.line().into()), ("column", error.column().into())]
+                vec![("line", error.line.into()), ("column", error.column.into())]
             }
             Self::BodyTooLarge { max_bytes }
             | Self::BodiesFull { max_bytes }

@@ -116,19 +116,6 @@ impl From<Refusal> for Status {
     }
 }
 
-/// Shortens a JSON parse error that quotes a long string, by cutting out the middle of its message. Error
-/// responses count against no memory limit, so they must be small.
-pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
-    let text = error.to_string();
-    if text.len() <= REASON_MAX_BYTES {
-        return error;
-    }
-    let start = &text[..text.floor_char_boundary(REASON_MAX_BYTES / 2)];
-    let end = &text[text.floor_char_boundary(text.len() - REASON_MAX_BYTES / 2)..];
-    // The line and column survive, because `serde_json` parses them from the end of the message.
-    serde::de::Error::custom(format!("{start}...{end}"))
-}
-
 /// Converts an error into a gRPC status, with etcd's code and text if etcd has the same error.
 pub(crate) fn of(error: &KvError) -> Status {
     let Some((code, text)) = known(error) else {

@@ -119,10 +119,9 @@ struct Parsed {
 fn parse(file: &[u8]) -> Result<Parsed, Error> {
     // Normalize the line endings. This changes no value, because a line break inside a JSON string is
     // escaped.
-    let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
-    let export: JsonFile<'_> = serde_json::from_str(&json).map_err(|error| {
-        other_dump(&json).unwrap_or_else(|| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))
-    })?;
+    let json = text::decode(file).map_err(ExportError::Syntax)?.replace("\r\n", "\n").replace('\r', "\n");
+    let export: JsonFile<'_> = serde_json::from_str(&json)
+        .map_err(|error| other_dump(&json).unwrap_or_else(|| ExportError::Syntax(error.into())))?;
     let line_of =
         |raw: &RawValue| json[..raw.get().as_ptr().addr() - json.as_ptr().addr()].split('\n').count();
     let bytes_of = |raw| decode(raw).map_err(|mistake| ExportError::Entry { line: line_of(raw), mistake });

@@ -17,6 +17,7 @@ use std::time::Duration;
 use aspen_backup::error::storage::StorageError;
 use aspen_backup::undo::Revisions;
 use aspen_bench::OperationError;
+use aspen_client::parse_error::ParseError;
 use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
 use aspen_model::json::FormError;
@@ -91,9 +92,9 @@ pub(super) enum CliError {
     #[error("{} is larger than the limit of {}", input(.path), ByteSize(*max_bytes as u64))]
     InputTooLarge { path: PathBuf, max_bytes: usize },
     #[error("invalid transaction: {0}")]
-    Txn(serde_json::Error),
+    Txn(ParseError),
     #[error("invalid transaction: {0}")]
-    TxnAsText(serde_json::Error),
+    TxnAsText(ParseError),
     #[error("no member has {wanted}; the queried node knows these members: {members}")]
     UnknownMember { wanted: String, members: String },
     #[error("several members have {wanted}: {members}")]

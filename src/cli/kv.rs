@@ -120,10 +120,10 @@ pub(super) async fn txn(
 ) -> Result<Exit, CliError> {
     let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
     let form: TxnForm = aspen_client::text::from_json(&text).map_err(|error| {
-        // Input that is not JSON and begins with a word is probably in the text format of `etcdctl txn`, and
+        // Input that begins with a word is probably in the text format of `etcdctl txn`, and
         // gets its own error.
         match text.trim_ascii_start().first() {
-            Some(b'a'..=b'z') if error.is_syntax() => CliError::TxnAsText(error),
+            Some(b'a'..=b'z') => CliError::TxnAsText(error),
             _ => CliError::Txn(error),
         }
     })?;

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::environment::{DEFAULT_ADDR, Environment, SETTINGS_FILE};
+use aspen_client::parse_error::ParseError;
 use aspen_client::tls::read_certificates;
 use aspen_client::token::HttpToken;
 use aspen_client::{Address, text};
@@ -91,9 +92,8 @@ impl LocalNode {
         }
         let text = text::read(path, SETTINGS_MAX_BYTES).map_err(|error| unusable(error.to_string()))?;
         toml::from_str(&text).map_err(|error| {
-            // The parser's full message quotes the line, which may hold a password.
-            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            unusable(format!("line {}: {}", before.split('\n').count(), error.message()))
+            let offset = error.span().unwrap_or_default().start;
+            unusable(ParseError::at(&text, offset, error.message()).to_string())
         })
     }
 

@@ -50,7 +50,7 @@ impl PartialEq for Address {
 #[error("invalid node address '{given}': {problem}")]
 pub struct ParseAddressError {
     given: String,
-    problem: &'static str,
+    pub(crate) problem: &'static str,
 }
 
 impl FromStr for Address {

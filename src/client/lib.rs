@@ -125,6 +125,8 @@ mod login;
 mod mirror;
 mod mutex;
 #[doc(hidden)]
+pub mod parse_error;
+#[doc(hidden)]
 pub mod printable;
 mod read;
 mod request;
@@ -135,6 +137,7 @@ mod session_pool;
 mod system;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
 pub mod text;
 pub mod tls;
 pub mod token;

@@ -13,8 +13,8 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::system;
-use crate::text::{self, EncodingError};
+use crate::parse_error::ParseError;
+use crate::{system, text};
 
 /// Size limit of a file that holds a key or a token. Two tokens of the maximum length, encoded in UTF-16,
 /// take a quarter of it.
@@ -57,7 +57,7 @@ pub enum SecretFileError {
     Encoding {
         path: PathBuf,
         /// Why decoding failed.
-        source: EncodingError,
+        source: ParseError,
     },
     /// The file has only comments: all of its lines begin with `#`.
     #[error("the secret file {} has only comments. Write the secret on a line that does not begin with '#'", path.display())]

@@ -9,12 +9,13 @@
 //!
 //! No error quotes the text, which may be a secret.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use serde::de::{DeserializeOwned, Error as _};
+use serde::de::DeserializeOwned;
+
+use crate::parse_error::ParseError;
 
 #[cfg(test)]
 mod tests;
@@ -23,83 +24,30 @@ mod tests;
 /// processors.
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
 
-/// Why bytes cannot be decoded as text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum EncodingError {
-    /// The bytes are not valid UTF-8. They may be in a legacy encoding such as Latin-1, or be binary data.
-    #[error("line {line} is not valid UTF-8, and may be Latin-1; save it as UTF-8")]
-    NotUtf8 {
-        /// The number of the first line that is not valid UTF-8, counted from 1.
-        line: usize,
-    },
-    /// The bytes begin as UTF-16, but are truncated or continue in another encoding.
-    #[error("it begins as UTF-16, but is not valid UTF-16; save it as UTF-8")]
-    NotUtf16,
-    /// The bytes are UTF-32, which is not supported.
-    #[error("it is encoded as UTF-32; save it as UTF-8")]
-    Utf32,
-}
-
 /// Reads a text file, which may be a pipe, and decodes it as [`decode`] does.
 ///
 /// # Errors
-/// The system's error; `FileTooLarge` above `max_bytes`; or `InvalidData` with an [`EncodingError`].
+/// The system's error; `FileTooLarge` above `max_bytes`; or `InvalidData` with a [`ParseError`].
 pub fn read(path: &Path, max_bytes: u64) -> io::Result<String> {
-    let bytes = read_bytes(path, max_bytes)?;
-    decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-}
-
-pub(crate) fn read_bytes(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes)? as u64 > max_bytes {
         let reason = format!("it is larger than {max_bytes} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
     }
-    Ok(bytes)
+    decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark.
+/// Decodes UTF-8, or UTF-16 that begins with a byte order mark, and removes such a mark.
 ///
 /// # Errors
-/// The bytes are in another encoding.
-pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
-    validate(&to_utf8(bytes)?).map(str::to_owned)
-}
-
-fn validate(bytes: &[u8]) -> Result<&str, EncodingError> {
-    str::from_utf8(bytes).map_err(|error| EncodingError::NotUtf8 {
-        line: bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count(),
-    })
-}
-
-/// Converts UTF-16 to UTF-8, and removes any byte order mark. Input that is neither UTF-16 nor UTF-32 is
-/// borrowed, without a check that it is valid UTF-8.
-///
-/// # Errors
-///
-/// The bytes are UTF-32, or invalid UTF-16.
-pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
-    // If there is no byte order mark, detect the encoding from the zero bytes that pad a leading ASCII
-    // character in UTF-16 and UTF-32. UTF-8 text has no zero bytes.
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
-        [0xff, 0xfe, 0, 0, ..]
-        | [0, 0, 0xfe, 0xff, ..]
-        | [1..=0x7f, 0, 0, 0, ..]
-        | [0, 0, 0, 1..=0x7f, ..] => Err(EncodingError::Utf32),
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        [1..=0x7f, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, ..] => from_utf16(bytes, u16::from_be_bytes),
-        _ => Ok(bytes.into()),
+/// The bytes are invalid, or have a NUL character. UTF-16 without a mark has those, and so has UTF-32.
+pub fn decode(bytes: &[u8]) -> Result<String, ParseError> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let reason = "it must be saved as UTF-8, or as UTF-16 with a byte order mark, but has other bytes";
+    match text.find(|c| c == '\0' || (is_malformed && c == char::REPLACEMENT_CHARACTER)) {
+        Some(offset) => Err(ParseError::at(&text, offset, reason)),
+        None => Ok(text.into_owned()),
     }
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'static, [u8]>, EncodingError> {
-    let (pairs, []) = bytes.as_chunks() else { return Err(EncodingError::NotUtf16) };
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.map(|text| text.into_bytes().into()).map_err(|_| EncodingError::NotUtf16)
 }
 
 fn is_blank(c: char) -> bool {
@@ -151,56 +99,10 @@ pub fn encoded_word(text: &str) -> String {
     unquoted(&word).unwrap_or(&word).to_ascii_lowercase()
 }
 
-/// Finds the first non-ASCII character in `text` that is invisible or looks like an ASCII character. Returns
-/// a message that names the character and says how to fix it.
-pub fn lookalike(text: &str) -> Option<String> {
-    text.chars().find_map(describe_lookalike)
-}
-
-fn describe_lookalike(c: char) -> Option<String> {
-    let (name, action) = match c {
-        _ if c.is_ascii() => return None,
-        '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "replace it with a plain space"),
-        _ if c.is_whitespace() => ("a typographic space", "replace it with a plain space"),
-        '\u{feff}' => ("a byte order mark", "delete it"),
-        _ if is_blank(c) || c == '\u{ad}' => ("an invisible character", "delete it"),
-        '\u{2018}'..='\u{201f}' | '«' | '»' => ("a typographic quote", "replace it with a straight quote"),
-        '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "replace it with a hyphen"),
-        _ => return None,
-    };
-    Some(format!("{name} (U+{:04X}); {action}", u32::from(c)))
-}
-
-/// Parses JSON in any encoding that [`to_utf8`] takes.
+/// Parses the JSON in a file's bytes, which are decoded as [`decode`] does.
 ///
 /// # Errors
-/// The parser's error, as [`explain_json`] returns it.
-pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    // If the bytes cannot be converted to UTF-8, parse them unchanged. The JSON parser then fails with an
-    // error that includes the position.
-    let json = to_utf8(bytes).unwrap_or(Cow::Borrowed(bytes));
-    serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
-}
-
-/// Adds an explanation to a syntax error in `json`, if the error was caused by the text's encoding or by a
-/// [`lookalike`] character.
-pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error {
-    if !error.is_syntax() {
-        return error;
-    }
-    let cause = match to_utf8(json).and_then(|_| validate(json)) {
-        Err(encoding) => Some(encoding.to_string()),
-        // Look at the character where the parser stopped. The error's line and column start at 1, and the
-        // column counts bytes.
-        Ok(text) => (text.split('\n').nth(error.line().saturating_sub(1)))
-            .and_then(|line| line.get(error.column().checked_sub(1)?..)?.chars().next())
-            .and_then(describe_lookalike)
-            .map(|found| format!("found {found}")),
-    };
-    match cause {
-        // `custom` parses the line and column from the end of the message, so the parser's error must come
-        // last.
-        Some(cause) => serde_json::Error::custom(format!("{cause}. The parser reports: {error}")),
-        None => error,
-    }
+/// The bytes are not text, or not the JSON of a `T`.
+pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ParseError> {
+    Ok(serde_json::from_str(&decode(bytes)?)?)
 }

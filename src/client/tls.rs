@@ -5,6 +5,7 @@ mod aws_lc;
 mod ca_file;
 #[doc(hidden)]
 pub mod cipher_order;
+mod pem;
 mod pinned;
 mod possession;
 mod refusal;
@@ -21,7 +22,6 @@ use hyper_util::rt::TokioIo;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SingleCertAndKey;
 use rustls::{AlertDescription, ClientConfig, RootCertStore};
@@ -30,10 +30,7 @@ use tower::ServiceExt;
 
 pub use self::ca_file::CaFile;
 use self::pinned::PinnedCertificate;
-use crate::{Address, text};
-
-/// Maximum size of a PEM file. It is about fifty times the size of the bundle of all public CA certificates.
-const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
+use crate::Address;
 
 /// Timeout for connecting to one address. After this long, trying the next address is more promising than
 /// waiting.
@@ -91,47 +88,28 @@ impl TlsFileError {
         Self::new(path, format!("its certificate number {} is truncated or malformed", before + 1))
     }
 
-    /// The error for a file that lacks the `expected` item in PEM format. The PEM parser's own message is
-    /// left out, because it may quote a line of a secret.
+    /// The error for a file that lacks the `expected` item in PEM format.
     fn of_pem(path: &Path, expected: &str) -> Self {
         Self::new(path, format!("it contains no {expected} in PEM format"))
     }
-}
-
-/// Reads a PEM file, removes byte order marks, and trims each line. Otherwise the PEM parser would silently
-/// skip a section whose `BEGIN` line is indented or starts with a byte order mark. Text between the sections
-/// may be in any encoding.
-fn read_pem(path: &Path) -> Result<Vec<u8>, TlsFileError> {
-    let bytes = text::read_bytes(path, PEM_FILE_MAX_BYTES).map_err(|error| TlsFileError::new(path, error))?;
-    let bytes = text::to_utf8(&bytes).map_err(|error| TlsFileError::new(path, error))?;
-    // Insert a line break where a `BEGIN` line directly follows an `END` line. That happens when `cat` joins
-    // PEM files that lack a final line break.
-    let saved = String::from_utf8_lossy(&bytes)
-        .replace('\u{feff}', "")
-        .replace("----------BEGIN ", "-----\n-----BEGIN ");
-    Ok(text::lines(&saved).flat_map(|line| line.bytes().chain([b'\n'])).collect())
 }
 
 /// Reads all certificates from a PEM file. The result is never empty.
 ///
 /// # Errors
 ///
-/// If the file cannot be read, has a malformed certificate, or has no certificate.
+/// If the file cannot be read, has a section that cannot be read, or has no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
-    let mut all = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(&read_pem(path)?) {
-        all.push(certificate.map_err(|_| TlsFileError::of_entry(path, all.len()))?);
-    }
+    let all = pem::read(path)?;
     if all.is_empty() { Err(TlsFileError::of_pem(path, "certificate")) } else { Ok(all) }
 }
 
 /// Reads a private key.
 ///
 /// # Errors
-/// If the file cannot be read or holds none.
+/// If the file cannot be read, has a section that cannot be read, or holds no key.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
-    PrivateKeyDer::from_pem_slice(&read_pem(path)?)
-        .map_err(|_| TlsFileError::of_pem(path, "unencrypted private key"))
+    pem::read(path)?.into_iter().next().ok_or_else(|| TlsFileError::of_pem(path, "unencrypted private key"))
 }
 
 /// Combines a certificate chain from [`read_certificates`] and its private key into a TLS identity. Unlike
@@ -282,29 +260,5 @@ impl Connector {
         address: &Address,
     ) -> Result<MaybeHttpsStream<TokioIo<TcpStream>>, Box<dyn Error + Send + Sync>> {
         self.0.clone().oneshot(address.uri("/")).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_certificate_of_a_file_is_read_however_it_was_saved() {
-        let one = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----";
-        let two = format!("{one}\n{one}\n");
-        let file = tempfile::NamedTempFile::new().unwrap();
-        for saved in [
-            format!("\u{feff}{one}\r\n\u{feff}{one}").into_bytes(),
-            format!("{one}{one}").into_bytes(),
-            format!("  {}", two.replace('\n', " \r\n  ")).into_bytes(),
-            format!("\u{feff}{two}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            [b"subject=Z\xfcrich\n", two.as_bytes()].concat(),
-            format!("{two}# {}", one.replace('\n', "\n# ")).into_bytes(),
-        ] {
-            std::fs::write(&file, &saved).unwrap();
-            let expected = vec![CertificateDer::from(vec![1, 2, 3]); 2];
-            assert_eq!(read_certificates(file.path()), Ok(expected), "{}", saved.escape_ascii());
-        }
     }
 }

@@ -141,8 +141,8 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// acknowledged before this call.
     ///
     /// The stream ends early if the caller does not read the next chunk within
-    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is the version of the backup format, which is
-    /// [`aspen_store::copies::backup::PLAIN_VERSION`] or [`aspen_store::copies::backup::VERSION`].
+    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is the version of the backup format, which
+    /// is [`aspen_store::copies::backup::PLAIN_VERSION`] or [`aspen_store::copies::backup::VERSION`].
     ///
     /// # Errors
     ///

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_client::text;
+use aspen_client::parse_error::ParseError;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
 use aspen_service::read::reply_memory::FEW_OPERATIONS_MAX_COUNT;
@@ -32,7 +32,6 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
-use crate::refusal::shortened;
 
 /// Maximum number of bytes that are read and discarded from the body of a refused request. Draining the body
 /// lets the client see the error response instead of a broken connection.
@@ -68,11 +67,11 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         let RawBody { bytes, mut held } =
             RawBody::take(&mut request, shared, &sender, limits.json_max_bytes()).await?;
         sender.trace.note_request_bytes(bytes.len());
-        let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
-        let elements = parse_json(shared, bytes.clone(), count).await?;
+        let elements = parse_json(shared, bytes.clone(), count_in_json).await?;
         held.elements = elements::reserve(shared, &sender, elements).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
-        let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
+        let value =
+            parse_json(shared, bytes, |json| serde_json::from_slice(json).map_err(ParseError::from)).await?;
         // Authorize the request again now that its body has arrived. Otherwise a sender could delay the last
         // byte until its permissions were revoked, and still be served.
         let route = request.extensions().get::<MatchedPath>().expect("a handler has a route");

@@ -1,13 +1,11 @@
 //! Why a file cannot be imported.
 
-use aspen_client::text::EncodingError;
+use aspen_client::parse_error::ParseError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     #[error(transparent)]
-    Encoding(EncodingError),
-    #[error(transparent)]
-    Syntax(serde_json::Error),
+    Syntax(ParseError),
     #[error("{mistake} at line {line}")]
     Entry { line: usize, mistake: Mistake },
     #[error("this is the output of etcdctl")]

@@ -101,9 +101,6 @@ fn parse_credentials(text: &str, profile: &str) -> Result<Credentials, String> {
             is_in_profile = section.trim() == profile;
             lacks_profile = Some(lacks_profile.unwrap_or(true) && !is_in_profile);
         } else if is_in_profile {
-            if let Some(cause) = aspen_client::text::lookalike(line) {
-                return Err(format!("line {number}: {cause}"));
-            }
             let (name, value) = line.split_once('=').ok_or(format!("line {number} is not NAME=VALUE"))?;
             // No credential contains a space, so anything after one is a comment.
             let value = value.split_whitespace().next().unwrap_or_default().trim_matches(['"', '\'']);

@@ -27,7 +27,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
-use crate::{Address, home, text};
+use crate::parse_error::{ParseError, shown_name};
+use crate::{Address, ParseAddressError, home, text};
 
 /// The reserved name that selects no context.
 pub const NONE: &str = "none";
@@ -158,7 +159,9 @@ fn read_addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Addr
     if addresses.is_empty() {
         return Err(D::Error::custom("a context needs an address"));
     }
-    addresses.iter().map(|address| address.parse().map_err(D::Error::custom)).collect()
+    let invalid =
+        |error: ParseAddressError| D::Error::custom(format!("invalid node address: {}", error.problem));
+    addresses.iter().map(|address| address.parse().map_err(invalid)).collect()
 }
 
 /// The contents of a user's file of contexts. The format must stay stable.
@@ -190,7 +193,7 @@ impl Contexts {
         if saved.trim().is_empty() {
             return Ok(Self::default());
         }
-        serde_json::from_str(&saved).map_err(|error| unusable(error.to_string()))
+        serde_json::from_str(&saved).map_err(|error| unusable(ParseError::from(error).to_string()))
     }
 
     /// Parses the context with this name.
@@ -199,8 +202,16 @@ impl Contexts {
     /// [`ContextError::Unknown`] or [`ContextError::Unusable`].
     pub fn get(&self, name: &str) -> Result<Connection, ContextError> {
         let stored = self.contexts.get(name).ok_or_else(|| ContextError::unknown(name))?;
-        let mut context: Connection = serde_json::from_value(without_nulls(stored.clone()))
-            .map_err(|error| ContextError::Unusable { name: name.to_owned(), reason: error.to_string() })?;
+        let mut context: Connection = serde_path_to_error::deserialize(without_nulls(stored.clone()))
+            .map_err(|error| {
+                let field = error
+                    .path()
+                    .iter()
+                    .next()
+                    .map(|field| format!(", in the field {}", shown_name(&field.to_string())));
+                let reason = format!("{}{}", ParseError::from(error.into_inner()), field.unwrap_or_default());
+                ContextError::Unusable { name: name.to_owned(), reason }
+            })?;
         context.paths().for_each(|path| *path = home::expand(path.clone()));
         if context.implies_tls() {
             context.addr.iter_mut().for_each(Address::default_to_tls);

@@ -169,3 +169,18 @@ fn a_context_that_the_program_names_ignores_the_variables_except_for_a_missing_p
     assert_eq!(work.login.unwrap().request(), Login::new("ann", "typed").request());
     assert_eq!(environment.builder_of_context("other").unwrap_err(), ContextError::unknown("other"));
 }
+
+#[test]
+fn invalid_context_is_refused_with_the_place_and_without_the_value() {
+    let dir = TempDir::new().unwrap();
+    for (json, expected) in [
+        (r#"{"contexts": "hunter2"}"#, "invalid type: string, expected a map at line 1 column 22"),
+        (r#"{"contexts": {"home": {"addr": "hunter2"}}}"#, "expected a sequence, in the field addr"),
+        (r#"{"contexts": {"home": {"addr": ["hunter2:x"]}}}"#, "invalid node address"),
+    ] {
+        let path = file(&dir, "contexts.json", json, 0o600);
+        let context = context::Contexts::read(path.as_ref()).and_then(|contexts| contexts.get("home"));
+        let error = context.unwrap_err().to_string();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+    }
+}

@@ -2,17 +2,18 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn encodings(text: &str) -> Vec<Vec<u8>> {
-    let each = |text: String| {
-        let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
-        [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.clone().into_bytes()]
-    };
-    [text.to_owned(), format!("\u{feff}{text}")].into_iter().flat_map(each).collect()
+fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(unit).collect()
+}
+
+fn encodings(text: &str) -> [Vec<u8>; 4] {
+    let marked = format!("\u{feff}{text}");
+    [text.into(), utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into()]
 }
 
 #[test]
 fn utf8_and_utf16_give_the_same_text() {
-    for text in ["", "a", "# Zürich 🌲\r\nkey = 1\r\n"] {
+    for text in ["", "a", "# Zürich 🌲\u{fffd}\r\nkey = 1\r\n"] {
         for bytes in encodings(text) {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
@@ -20,11 +21,20 @@ fn utf8_and_utf16_give_the_same_text() {
 }
 
 #[test]
-fn other_encodings_are_named() {
-    assert_eq!(decode(b"a = 1\n# Z\xfcrich\n"), Err(EncodingError::NotUtf8 { line: 2 }));
-    assert_eq!(decode(b"\xff\xfea\0\n"), Err(EncodingError::NotUtf16));
-    assert_eq!(decode(b"\xff\xfe\0\xd8a\0"), Err(EncodingError::NotUtf16));
-    assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(EncodingError::Utf32));
+fn other_encodings_and_nul_are_refused_with_their_position() {
+    for (bytes, position) in [
+        (&b"a = 1\n# Z\xfcrich\n"[..], (2, 4)),
+        (b"secret\0\n", (1, 7)),
+        (&utf16("secret", u16::to_le_bytes), (1, 2)),
+        (&utf16("secret", u16::to_be_bytes), (1, 1)),
+        (b"\xff\xfea\0\n", (1, 2)),
+        (b"\xff\xfe\0\xd8a\0", (1, 1)),
+        (b"\xff\xfe\0\0a\0\0\0", (1, 1)),
+    ] {
+        let error = decode(bytes).unwrap_err();
+        assert_eq!((error.line, error.column), position, "{}", bytes.escape_ascii());
+        assert!(error.to_string().starts_with("it must be saved as UTF-8"), "{error}");
+    }
 }
 
 #[test]
@@ -58,18 +68,4 @@ fn json_is_read_in_each_encoding_and_its_strings_are_unchanged() {
     for bytes in encodings("{\"a\": \"\u{feff}“b\u{a0}”\"}") {
         assert_eq!(from_json::<Value>(&bytes).unwrap(), json!({ "a": "\u{feff}“b\u{a0}”" }));
     }
-}
-
-#[test]
-fn a_json_error_names_its_invisible_cause_and_no_other() {
-    let error = |bytes: &[u8]| from_json::<Value>(bytes).unwrap_err().to_string();
-    assert!(error("{\n\"ä\":\u{a0}1}".as_bytes()).contains("found a no-break space (U+00A0)"));
-    assert!(error("{“a”: 1}".as_bytes()).contains("a typographic quote"));
-    assert!(error(b"{\"a\": \"Z\xfcrich\"}").contains("save it as UTF-8"));
-    assert!(!error("{\"a\": \"“b”\",}".as_bytes()).contains("typographic"));
-    for (json, position) in [("{\n\"ä\":\u{a0}1}".as_bytes(), (2, 6)), (b"\xff\xfe{", (1, 1))] {
-        let error = from_json::<Value>(json).unwrap_err();
-        assert_eq!((error.line(), error.column()), position, "{error}");
-    }
-    assert!(error(b"\xff\xfe{").contains("not valid UTF-16"));
 }

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use aspen_access::cluster_secret::InvalidClusterSecret;
+use aspen_client::parse_error::ParseError;
 use bytesize::ByteSize;
 
 use super::NetworkProfile;
@@ -56,18 +57,6 @@ pub enum ConfigError {
     /// The configuration file's bytes cannot be decoded as text.
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Encoding { path: PathBuf, source: io::Error },
-    /// The file is not valid TOML, and the line with the error has a non-ASCII character that looks like an
-    /// ASCII one.
-    #[error("the configuration file {} is not valid TOML: line {line} has {found}.\n{source}", path.display())]
-    Lookalike {
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// A message that names the lookalike character and says how to fix it.
-        found: String,
-        /// The parser's error.
-        source: Box<toml::de::Error>,
-    },
     /// The file exceeds the size limit for configuration files.
     #[error(
         "the configuration file {} is larger than {}. Check that the path names the right file",
@@ -84,7 +73,7 @@ pub enum ConfigError {
     SyntaxFile {
         path: PathBuf,
         /// The parser's error, with the position and the cause.
-        source: toml::de::Error,
+        source: ParseError,
     },
     /// The file is a configuration file of etcd.
     #[error(
@@ -139,7 +128,7 @@ pub enum ConfigError {
     /// The configuration names a setting that does not exist.
     #[error("unknown key '{key}', set by {origin}.{} Valid keys: {allowed}", did_you_mean(nearest))]
     UnknownKey {
-        /// The key as it was written.
+        /// The key as it was written, unless it may be a secret.
         key: String,
         /// Where the key was set.
         origin: Origin,
@@ -171,11 +160,11 @@ pub enum ConfigError {
     },
     /// A setting's value is invalid: it has the wrong type, is out of range, or conflicts with another
     /// setting.
-    #[error("{key} = {value}, set by {origin}, is invalid: {reason}. Allowed: {allowed}")]
+    #[error("{key}{}, set by {origin}, is invalid: {reason}. Allowed: {allowed}", assigned(value))]
     BadValue {
         key: &'static str,
-        /// The invalid value, shortened for display.
-        value: String,
+        /// The invalid value, shortened for display. It is `None` if it cannot be parsed, or may be a secret.
+        value: Option<String>,
         /// Where the value was set.
         origin: Origin,
         /// What is wrong with the value.
@@ -237,15 +226,6 @@ pub enum ConfigError {
         /// Why the file's text is not a valid password.
         source: aspen_access::declared::PasswordError,
     },
-    /// A line has a TOML syntax error. The error does not quote the line, because it may contain a password.
-    #[error("line {line} of {} is not valid TOML: {reason}. It is not shown, because it may have a password, which belongs in a password_file", path.display())]
-    PasswordLine {
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// The parser's message.
-        reason: String,
-    },
     /// The HTTP token file has more than two lines, or contains spaces or other characters that a bearer
     /// token in an HTTP header cannot have.
     #[error(
@@ -297,6 +277,10 @@ pub enum ConfigError {
         key: &'static str,
         path: PathBuf,
     },
+}
+
+fn assigned(value: &Option<String>) -> String {
+    value.as_ref().map_or_else(String::new, |value| format!(" = {value}"))
 }
 
 fn did_you_mean(nearest: &Option<String>) -> String {

@@ -161,15 +161,17 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
             );
         }
         HiqliteMode::Remote => {
-            let is_address = |node: &&String| {
+            let is_address = |node: &String| {
                 let Some((host, port)) = node.rsplit_once(':') else { return false };
                 let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
                 !host.is_empty()
                     && host.bytes().all(is_host)
                     && port.parse::<u16>().is_ok_and(|port| port > 0)
             };
-            if let Some(node) = nodes.iter().find(|node| !is_address(node)) {
-                return Err(loaded.refused("hiqlite.nodes", format!("'{node}' is not a host with a port")));
+            if let Some(index) = nodes.iter().position(|node| !is_address(node)) {
+                return Err(
+                    loaded.refused("hiqlite.nodes", format!("entry {} is not a host with a port", index + 1))
+                );
             }
         }
         HiqliteMode::Embedded => {

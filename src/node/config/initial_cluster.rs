@@ -41,13 +41,13 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 fn check_names(config: &Config) -> Result<(), String> {
-    for text in &config.initial_cluster {
+    for (number, text) in (1..).zip(&config.initial_cluster) {
         if text.contains('=') || text.contains("://") {
             return Err("etcd's NAME=URL is not used here: list only the hosts, and set cluster_secret_file"
                 .to_owned());
         }
         if HostName::of_member(text, 1).is_err() {
-            return Err(format!("'{text}' is not a host name or an IP address"));
+            return Err(format!("entry {number} is not a host name or an IP address"));
         }
     }
     let names = config.member_names();

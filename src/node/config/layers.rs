@@ -5,7 +5,8 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use aspen_client::{printable, text};
+use aspen_client::parse_error::{ParseError, shown_name};
+use aspen_client::text;
 use aspen_raft::consensus::start::{
     ELECTION_LAN_TIMEOUT_MS, ELECTION_WAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS, HEARTBEAT_WAN_INTERVAL_MS,
 };
@@ -200,7 +201,7 @@ fn inline_toml(text: &str) -> Option<Value> {
 pub(super) fn program(values: &[(String, String)]) -> Result<Layer, ConfigError> {
     let mut layer = Layer::new(PROGRAM);
     for (name, text) in values {
-        let key = schema::find(name).ok_or_else(|| unknown(Origin::Program, name.clone()))?;
+        let key = schema::find(name).ok_or_else(|| unknown(Origin::Program, name))?;
         let array = inline_toml(text).filter(|value| key.kind == Kind::List && value.as_array().is_some());
         layer.set(key.name, array.unwrap_or_else(|| typed(key, text)));
     }
@@ -214,7 +215,7 @@ pub(super) fn file(path: &Path) -> Result<Layer, ConfigError> {
 
 /// Parses the text of a configuration file.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
-    let values: Dict = toml::from_str(text).map_err(|source| syntax_error(path, text, source))?;
+    let values: Dict = toml::from_str(text).map_err(|source| syntax_error(path, text, &source))?;
     refuse_unknown(path, &values)?;
     let written = Value::from(values.clone());
     let mut layer = Layer { name: FILE, path: Some(path.to_owned()), values };
@@ -228,31 +229,14 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
     Ok(layer)
 }
 
-/// Converts the TOML parser's error to a `ConfigError`. Three cases get a specific error, in this order: the
-/// file looks like etcd's, the faulty line may hold a password, or that line has a non-ASCII character that
-/// looks like an ASCII one.
-fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError {
+/// Converts the TOML parser's error, which quotes the faulty line, to a `ConfigError` that does not.
+fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
     let path = path.to_owned();
     if advice::is_configuration(text) {
         return ConfigError::EtcdFile { path };
     }
-    let number = source.span().and_then(|span| Some(text.get(..span.start)?.split('\n').count()));
-    let may_have_password = |line: &str| {
-        line.replace("password_file", "").contains("password")
-            || printable::address_without_password(line) != line
-    };
-    if let Some(line) = number.filter(|line| text.split('\n').nth(line - 1).is_some_and(may_have_password)) {
-        return ConfigError::PasswordLine { path, line, reason: source.message().to_owned() };
-    }
-    let lookalike = number.and_then(|line| {
-        // Search only the text before `#`, because any character is allowed in a TOML comment.
-        let content = text.split('\n').nth(line - 1)?.split('#').next()?;
-        Some((line, text::lookalike(content)?))
-    });
-    match lookalike {
-        Some((line, found)) => ConfigError::Lookalike { path, line, found, source: Box::new(source) },
-        None => ConfigError::SyntaxFile { path, source },
-    }
+    let source = ParseError::at(text, error.span().unwrap_or_default().start, error.message());
+    ConfigError::SyntaxFile { path, source }
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {
@@ -271,7 +255,9 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
                 for key in table.keys() {
                     let full = format!("{name}.{key}");
                     if schema::find(&full).is_none() {
-                        return Err(misplaced(path, name, key).unwrap_or_else(|| unknown_in_file(path, full)));
+                        return Err(
+                            misplaced(path, name, key).unwrap_or_else(|| unknown_in_file(path, &full))
+                        );
                     }
                 }
             }
@@ -282,9 +268,7 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
             // here: it is refused later, when the settings are deserialized.
             _ if schema::is_table(name) => {}
             _ => {
-                return Err(
-                    outside_its_table(path, name).unwrap_or_else(|| unknown_in_file(path, name.clone()))
-                );
+                return Err(outside_its_table(path, name).unwrap_or_else(|| unknown_in_file(path, name)));
             }
         }
     }
@@ -315,13 +299,14 @@ fn outside_its_table(path: &Path, name: &str) -> Option<ConfigError> {
     Some(ConfigError::OutsideTable { key, table, path: path.to_owned() })
 }
 
-fn unknown_in_file(path: &Path, key: String) -> ConfigError {
+fn unknown_in_file(path: &Path, key: &str) -> ConfigError {
     unknown(Origin::File(path.to_owned()), key)
 }
 
-fn unknown(origin: Origin, key: String) -> ConfigError {
+fn unknown(origin: Origin, key: &str) -> ConfigError {
     let known: Vec<String> = KEYS.iter().map(|key| key.name.to_owned()).collect();
-    ConfigError::UnknownKey { nearest: schema::nearest(&key, &known), key, origin, allowed: known.join(", ") }
+    let nearest = schema::nearest(key, &known);
+    ConfigError::UnknownKey { key: shown_name(key).to_owned(), nearest, origin, allowed: known.join(", ") }
 }
 
 /// Returns one layer for each setting that the given etcd flags set. Each layer is named after its flag, so

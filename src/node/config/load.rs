@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use aspen_client::parse_error::{shown_name, without_input};
 use figment::Figment;
 use figment::value::Value;
 
@@ -9,9 +10,7 @@ use super::etcd::variables::EtcdVariables;
 use super::key::{self, Key};
 use super::layers::{self, Layer};
 use super::secret_file::Secret;
-use super::{
-    Config, ConfigError, Flags, KEYS, Loaded, Origin, credentials, home, print, schema, users, validate,
-};
+use super::{Config, ConfigError, Flags, KEYS, Loaded, Origin, credentials, home, schema, users, validate};
 
 /// The inputs to `Config::load`: the command line, the environment, and a validator for the entries of
 /// `peers`.
@@ -90,7 +89,7 @@ fn set_value(figment: &Figment, key: &Key) -> Option<(Value, Origin)> {
 }
 
 /// Converts figment's deserialization error to a `ConfigError` that names the setting, the source that set
-/// it, and the allowed values.
+/// it, and the allowed values. It leaves out the value, which may be a secret in the wrong place.
 pub(super) fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
     let key = schema::find(&path).or_else(|| schema::find_parent(&path));
@@ -111,38 +110,42 @@ pub(super) fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigErro
     {
         return misplaced;
     }
-    let lookalike = value.as_str().and_then(aspen_client::text::lookalike);
     ConfigError::BadValue {
         key: key.name,
-        value: print::refused(key, &value),
+        value: None,
         origin,
-        reason: match lookalike {
-            _ if key.kind == key::Kind::Tables => users::reason(&path, &error.kind),
-            Some(found) => format!("it has {found}"),
-            None if key.kind == key::Kind::List && value.as_str().is_some() => {
+        reason: match key.kind {
+            key::Kind::Tables => users::reason(&path, &error.kind),
+            key::Kind::List if value.as_str().is_some() => {
                 r#"in a file, a list needs brackets, as in ["first", "second"]"#.to_owned()
             }
-            None if matches!(key.kind, key::Kind::Number(_))
-                && value.as_str().is_some_and(|text| text.parse::<u64>().is_ok()) =>
-            {
+            key::Kind::Number(_) if value.as_str().is_some_and(|text| text.parse::<u64>().is_ok()) => {
                 "a number without a unit must not be in quotes".to_owned()
             }
-            None if key.is_size() && value.as_str().is_some() => "it has no known unit".to_owned(),
-            None if key.time_unit().is_some() && value.as_str().is_some() => {
+            _ if key.is_size() && value.as_str().is_some() => "it has no known unit".to_owned(),
+            _ if key.time_unit().is_some() && value.as_str().is_some() => {
                 "it has no known unit, or is more precise than this setting".to_owned()
             }
-            None => print::reason(reason(&error.kind), &value),
+            _ => match error.path.iter().find_map(|part| part.parse::<usize>().ok()) {
+                Some(index) => format!("in entry {}, {}", index + 1, reason(&error.kind)),
+                None => reason(&error.kind),
+            },
         },
         allowed: key.allowed().into(),
     }
 }
 
-/// Says what is wrong with a value, without naming Rust types.
+/// Says what is wrong with a value, without quoting it or naming Rust types.
 fn reason(kind: &figment::error::Kind) -> String {
     use figment::error::Kind;
     match kind {
-        Kind::InvalidType(found, _) => format!("it has the wrong type ({found})"),
+        Kind::InvalidType(..) => "it has the wrong type".to_owned(),
         Kind::UnknownVariant(..) => "it is not one of the choices".to_owned(),
-        other => other.to_string(),
+        Kind::UnknownField(name, known) => {
+            format!("the field '{}' is not one of {}", shown_name(name), known.join(", "))
+        }
+        Kind::MissingField(_) | Kind::DuplicateField(_) => kind.to_string(),
+        Kind::Message(message) => without_input(message),
+        _ => "it is not an allowed value".to_owned(),
     }
 }

@@ -112,15 +112,15 @@ pub(super) fn short(value: &Value) -> String {
     }
 }
 
-/// Formats a refused value for an error message. The content of tables, such as `users`, is left out, because
-/// the operator may have written a password into one. So is a secret in place of the path of its file.
-pub(super) fn refused(key: &Key, value: &Value) -> String {
+/// Formats a value that validation has refused, or returns `None` if it may hold a secret in the wrong place.
+/// That is so for tables such as `users`, for the lists whose entries are parsed during validation, and for a
+/// secret in place of the path of its file.
+pub(super) fn refused(key: &Key, value: &Value) -> Option<String> {
+    let is_unparsed = ["peers", "initial_cluster", "hiqlite.nodes"].contains(&key.name);
     let names_secret_file = key.name.ends_with("_file") || key.name == "tls_key";
-    match value.as_str() {
-        _ if key.kind == Kind::Tables => "{ … }".to_owned(),
-        Some(path) if names_secret_file && printable::may_be_secret(Path::new(path)) => "***".to_owned(),
-        _ => short(value),
-    }
+    let is_secret =
+        names_secret_file && value.as_str().is_some_and(|path| printable::may_be_secret(Path::new(path)));
+    (key.kind != Kind::Tables && !is_unparsed && !is_secret).then(|| short(value))
 }
 
 #[cfg(test)]

@@ -194,25 +194,26 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
     peers("{ node_id = 3 }".to_owned()).refused(&["peers", "file /", "missing field `public_key`"]);
     peers(format!("{{ {entry}, port = 1 }}")).refused(&["peers", "port", "node_id, public_key"]);
     peers(format!("{{ {entry}, addresses = ['node3'] }}")).refused(&["peers", "address"]);
-    peers(format!("{{ {entry}, relay_url = 'n0' }}")).refused(&["'n0'", "relay_url of node 3"]);
+    peers(format!("{{ {entry}, relay_url = 'n0' }}")).refused(&["relay_url of node 3"]);
     peers(format!("{{ node_id = 0, public_key = '{key}' }}")).refused(&["node_id must be 1 or greater"]);
     let no_point = "02".to_owned() + &"00".repeat(31);
     peers(format!("{{ node_id = 3, public_key = '{no_point}' }}"))
-        .refused(&["0200", "node 3, is not a valid public key"]);
+        .refused(&["node 3 is not a valid public key"]);
 
     let many: String = (1..=300).map(|port| format!("'10.0.0.1:{port}', 'node3:{port}', ")).collect();
     let config = peers(format!("{{ {entry}, addresses = [{many}] }}")).config();
     let [PeerSetting::Node(peer, names, _)] = &config.peers[..] else { panic!("{config:?}") };
     assert!(peer.info.addresses.iter().map(SocketAddr::port).eq(1..=16));
     assert_eq!(names.len(), 16);
-    peers(format!("{{ {entry}, addresses = [{many} 'node3'] }}")).refused(&["'node3' is not an IP address"]);
+    peers(format!("{{ {entry}, addresses = [{many} 'node3'] }}"))
+        .refused(&["in entry 1, the value is not an IP address"]);
 }
 
 #[test]
 fn a_peer_that_is_no_ticket_is_named() {
     Given::flags(&["--peer", "nonsense"]).refused(&[
         "peers",
-        "\"nonsense\" is not a valid ticket: it does not begin with",
+        "entry 1 is not a valid ticket: it does not begin with",
         "flag --peer",
         "Allowed: tickets of other nodes",
     ]);
@@ -233,7 +234,7 @@ fn keys_of_clients_come_from_every_layer_and_a_wrong_one_is_named() {
 
     Given::flags(&["--client-key", "abc"]).refused(&[
         "client_keys",
-        "'abc' is not a public key",
+        "in entry 1, the value is not a public key",
         "flag --client-key",
         "Allowed: public keys of clients",
     ]);
@@ -243,31 +244,31 @@ fn keys_of_clients_come_from_every_layer_and_a_wrong_one_is_named() {
     let without_rights =
         format!("client_keys = [{{ name = 'ci', public_key = '{}', prefixes = [] }}]", keys[0]);
     Given::file(without_rights.leak()).refused(&["has no roles, prefixes or ranges"]);
-    Given::file("client_keys = 'ab'").refused(&["client_keys = \"ab\"", "public keys of clients"]);
+    Given::file("client_keys = 'ab'").refused(&["client_keys, set by", "public keys of clients"]);
 }
 
 #[test]
 fn a_wrong_type_names_key_layer_and_what_is_allowed() {
     Given::file("node_id = 'one'").refused(&[
-        "node_id = \"one\"",
+        "node_id, set by",
         "file /",
         "aspen.toml",
         "a whole number from 1",
     ]);
-    Given::env("ASPEN_NODE_ID", "one").refused(&["node_id = \"one\"", "environment variable ASPEN_NODE_ID"]);
-    Given::flags(&["--node-id", "-1"]).refused(&["node_id = \"-1\"", "flag --node-id"]);
+    Given::env("ASPEN_NODE_ID", "one").refused(&["node_id, set by", "environment variable ASPEN_NODE_ID"]);
+    Given::flags(&["--node-id", "-1"]).refused(&["node_id, set by", "flag --node-id"]);
     for id in ["0", "4294967296", "18446744073709551615"] {
-        Given::flags(&["--node-id", id]).refused(&["node_id = ", "flag --node-id", "1 to 4294967295"]);
+        Given::flags(&["--node-id", id]).refused(&["node_id", "flag --node-id", "1 to 4294967295"]);
     }
-    Given::file("http_addr = 4600").refused(&["http_addr = 4600", "file", "127.0.0.1:4600 or [::1]:4600"]);
-    Given::file("http_addr = 'berlin:4600'").refused(&["http_addr = \"berlin:4600\"", "an IP address"]);
-    Given::file("peers = 'ticket1'").refused(&["peers = \"ticket1\"", "tickets of other nodes"]);
-    Given::file("peers = [1]").refused(&["peers = [1]", "tickets of other nodes"]);
-    Given::flags(&["--bootstrap", "yes"]).refused(&["bootstrap = \"yes\"", "auto, manual or static"]);
-    Given::file("network_profile = 'moon'").refused(&["network_profile = \"moon\"", "file", "lan or wan"]);
+    Given::file("http_addr = 4600").refused(&["http_addr, set by", "file", "127.0.0.1:4600 or [::1]:4600"]);
+    Given::file("http_addr = 'berlin:4600'").refused(&["http_addr, set by", "an IP address"]);
+    Given::file("peers = 'ticket1'").refused(&["peers, set by", "tickets of other nodes"]);
+    Given::file("peers = [1]").refused(&["peers, set by", "tickets of other nodes"]);
+    Given::flags(&["--bootstrap", "yes"]).refused(&["bootstrap, set by", "auto, manual or static"]);
+    Given::file("network_profile = 'moon'").refused(&["network_profile, set by", "file", "lan or wan"]);
     Given::env("ASPEN_RAFT__HEARTBEAT_INTERVAL_MS", "1y")
-        .refused(&["raft.heartbeat_interval_ms = \"1y\"", "ASPEN_RAFT__HEARTBEAT_INTERVAL_MS"]);
-    Given::file("[kv]\nhistory_revisions = -1").refused(&["kv.history_revisions = -1", "1 to 1000000000"]);
+        .refused(&["raft.heartbeat_interval_ms, set by", "ASPEN_RAFT__HEARTBEAT_INTERVAL_MS"]);
+    Given::file("[kv]\nhistory_revisions = -1").refused(&["kv.history_revisions, set by", "1 to 1000000000"]);
     Given::flags(&["--data-dir", ""]).refused(&["data_dir = \"\"", "the path is empty"]);
 }
 
@@ -287,7 +288,7 @@ fn a_relay_is_disabled_n0_or_a_url() {
     };
     assert!(relay.as_str().starts_with(url));
     for wrong in ["relay.example.com", "ftp://x", "https://", "N0"] {
-        Given::flags(&["--iroh-relay", wrong]).refused(&["iroh_relay", wrong, "disabled, n0, or the URL"]);
+        Given::flags(&["--iroh-relay", wrong]).refused(&["iroh_relay", "disabled, n0, or the URL"]);
     }
 }
 
@@ -506,7 +507,7 @@ fn settings_of_hiqlite_that_no_node_could_run_with_are_refused() {
     with("tls = 'self-signed'\nraft_addr = '[::1]:4602'").refused(&["hiqlite.tls", "[::1]:4602", "IPv4"]);
     with("tls = 'verified'\nmode = 'remote'\nnodes = ['[::1]:4603']").refused(&["hiqlite.tls", "[::1]:4603"]);
     with("mode = 'remote'").refused(&["hiqlite.nodes", "at least one node"]);
-    with("mode = 'remote'\nnodes = ['db/x:1']").refused(&["hiqlite.nodes", "db/x:1"]);
+    with("mode = 'remote'\nnodes = ['db/x:1']").refused(&["hiqlite.nodes", "is not a host with a port"]);
     with("mode = 'both'").refused(&["hiqlite.mode", "embedded or remote"]);
     Given::flags(&["--control-backend", "hiqlite"]).refused(&["hiqlite.secret_api_file", "credential"]);
 }

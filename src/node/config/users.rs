@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use aspen_access::declared::{Declared, DeclaredRole, DeclaredUser, Password};
+use aspen_client::parse_error::shown_name;
 use aspen_model::{KeyRange, ROOT};
 use serde::Deserialize;
 
@@ -133,7 +134,10 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
 /// out the value, which may be a password.
 pub(super) fn reason(path: &str, kind: &figment::error::Kind) -> String {
     match kind {
-        figment::error::Kind::UnknownField(..) => format!("{path} is not a setting"),
+        figment::error::Kind::UnknownField(name, _) => {
+            let table = path.strip_suffix(name.as_str()).unwrap_or_default();
+            format!("{table}{} is not a setting", shown_name(name))
+        }
         _ => format!("{path} has the wrong type"),
     }
 }

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use aspen_client::parse_error::without_input;
 use aspen_model::Peer;
 use aspen_store::files::disk::METADATA_FILE;
 use figment::value::Value;
@@ -137,10 +138,10 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     }
     logging::parse_filter(&config.log_filter)
         .map_err(|error| loaded.refused("log_filter", error.to_string()))?;
-    for peer in &config.peers {
+    for (number, peer) in (1..).zip(&config.peers) {
         let checked = match peer {
             PeerSetting::Ticket(ticket) => validate_peer(ticket).map_err(|reason| {
-                format!("{} is not a valid ticket: {reason}", print::short(&Value::from(ticket.as_str())))
+                format!("entry {number} is not a valid ticket: {}", without_input(&reason))
             }),
             PeerSetting::Node(peer, _, name) => check_peer(peer).and(check_name(name.as_deref())),
         };
@@ -189,12 +190,12 @@ fn check_peer(peer: &Peer) -> Result<(), String> {
         return Err("node_id must be 1 or greater".to_owned());
     }
     if iroh::EndpointId::from_bytes(&info.public_key.0).is_err() {
-        return Err(format!("{}, the key of node {node_id}, is not a valid public key", info.public_key));
+        return Err(format!("the key of node {node_id} is not a valid public key"));
     }
     let Some(url) = &info.relay_url else { return Ok(()) };
     match url.parse() {
         Ok(Relay::Url(_)) => Ok(()),
-        _ => Err(format!("'{url}', the relay_url of node {node_id}, is not the http(s) URL of a relay")),
+        _ => Err(format!("the relay_url of node {node_id} is not the http(s) URL of a relay")),
     }
 }
 
@@ -287,7 +288,7 @@ impl Loaded {
         let known = schema::find(key).expect("only known keys are checked");
         let (value, reason) = match self.values.get(key) {
             Some((value, _)) => (print::refused(known, value), print::reason(reason.into(), value)),
-            None => (String::new(), reason.into()),
+            None => (None, reason.into()),
         };
         ConfigError::BadValue {
             key,

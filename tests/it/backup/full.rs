@@ -432,6 +432,12 @@ async fn backup_of_0_1_0_is_checked_and_restored_also_in_a_cluster_of_version_1(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_warns_that_a_backup_of_format_1_has_no_users() {
+    let (cluster, file) = (Cluster::start(1, &[]).await, releases::fixture("0.1.0/backup.aspen"));
+    assert_ends(&run(&cluster, &["restore", path(&file)]).await, 0, &["older format without users"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_download_has_the_roles_and_formats_without_them_are_refused() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, file) = (&cluster.nodes[0], cluster.dir().join("backup"));

@@ -18,14 +18,14 @@ fn assert_refused(node: Node, parts: &[&str]) {
 fn flags_with_nonsense_are_refused_by_name_with_what_is_allowed() {
     let dir = temporary_directory();
     for (flags, parts) in [
-        (["--peer", "nonsense"], ["peers", "'nonsense", "flag --peer", "aspennode", "`endpoint`"].as_slice()),
-        (["--peer", "aspennodeaaaa"], &["peers", "'aspennodeaaaa", "flag --peer", "is not a node ticket"]),
-        (["--peers", "10.0.0.1:4601,"], &["'10.0.0.1:4601", "is not a node ticket"]),
+        (["--peer", "nonsense"], ["peers", "entry 1", "flag --peer", "aspennode", "`endpoint`"].as_slice()),
+        (["--peer", "aspennodeaaaa"], &["peers", "entry 1", "flag --peer", "is not a node ticket"]),
+        (["--peers", "10.0.0.1:4601,"], &["entry 1", "is not a node ticket"]),
         (["--node-id", "0"], &["node_id", "flag --node-id", "a whole number from 1 to 4294967295"]),
         (["--node-id", "18446744073709551615"], &["node_id", "a whole number from 1 to 4294967295"]),
-        (["--node-id", "two"], &["node_id", "\"two\"", "a whole number from 1 to 4294967295"]),
+        (["--node-id", "two"], &["node_id", "flag --node-id", "a whole number from 1 to 4294967295"]),
         (["--http-addr", "4600"], &["http_addr", "flag --http-addr", "such as 127.0.0.1:4600"]),
-        (["--iroh-relay", "carrier pigeon"], &["iroh_relay", "carrier pigeon", "disabled, n0, or the URL"]),
+        (["--iroh-relay", "carrier pigeon"], &["iroh_relay", "disabled, n0, or the URL"]),
         (["--serve-relay", "0.0.0.0:4602"], &["serve_relay", "0.0.0.0:4602", "set iroh_relay to its URL"]),
         (["--iroh-paths", "relay"], &["iroh_paths", "no node could be reached", "iroh_relay"]),
         #[cfg(not(feature = "hiqlite"))]
@@ -58,7 +58,7 @@ fn unknown_variables_of_the_environment_are_told_and_wrong_values_refused() {
     assert!(node.log().contains("ASPEN_HTTP_ADR (did you mean ASPEN_HTTP_ADDR?)"), "{}", node.log());
     let node = Node::new(2, dir.path(), &[]).with_env("ASPEN_RAFT__HEARTBEAT_INTERVAL_MS", "often");
     let variable = "environment variable ASPEN_RAFT__HEARTBEAT_INTERVAL_MS";
-    assert_refused(node, &["raft.heartbeat_interval_ms", "often", variable, "10 or more milliseconds"]);
+    assert_refused(node, &["raft.heartbeat_interval_ms", variable, "10 or more milliseconds"]);
 }
 
 #[test]
@@ -67,9 +67,9 @@ fn files_with_a_mistake_are_refused_with_the_file_and_the_key() {
     let path = dir.path().join("aspen.toml");
     let file = path.to_str().expect("temporary directories have names in UTF-8");
     for (text, parts) in [
-        ("bootstrap = 3", ["bootstrap = 3", "auto, manual or static"].as_slice()),
-        ("peers = \"one\"", &["peers = \"one\"", "tickets of other nodes"]),
-        ("peers = [\"one\"]", &["'one", "is not a node ticket"]),
+        ("bootstrap = 3", ["bootstrap, set by", "auto, manual or static"].as_slice()),
+        ("peers = \"one\"", &["peers, set by", "tickets of other nodes"]),
+        ("peers = [\"one\"]", &["entry 1", "is not a node ticket"]),
         (
             "[raft]\nheartbeat_interval_ms = \"soon\"",
             &["raft.heartbeat_interval_ms", "10 or more milliseconds"],
@@ -93,7 +93,7 @@ fn file_that_is_no_toml_is_refused_with_the_place() {
     node.spawn();
     let (status, log) = (node.wait_for_end(), node.last_log());
     assert_eq!(status.code(), Some(REFUSED), "{log}");
-    for part in ["aspen.toml is not valid TOML", "line 2", "storage = = redb"] {
+    for part in ["aspen.toml is not valid TOML", "at line 2 column "] {
         assert!(log.contains(part), "'{part}' is missing in\n{log}");
     }
 }

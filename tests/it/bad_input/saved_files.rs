@@ -122,14 +122,11 @@ fn a_node_joins_with_a_saved_key_ticket_and_configuration() {
 fn a_configuration_that_cannot_be_read_is_refused_with_the_cause() {
     let dir = temporary_directory();
     for (saved, cause) in [
-        (
-            &b"node_id = 1\n# Z\xfcrich\n"[..],
-            "line 2 is not valid UTF-8, and may be Latin-1; save it as UTF-8",
-        ),
-        ("\nnode_id\u{a0}= 1\n".as_bytes(), "line 2 has a no-break space (U+00A0)"),
-        ("node_id =\u{a0}1\n".as_bytes(), "line 1 has a no-break space"),
-        ("storage = “redb”\n".as_bytes(), "a typographic quote"),
-        ("storage = \"redb\u{200b}\"\n".as_bytes(), "an invisible character (U+200B)"),
+        (&b"node_id = 1\n# Z\xfcrich\n"[..], "but has other bytes at line 2 column 4"),
+        (&utf16("node_id = 1\n")[2..], "or as UTF-16 with a byte order mark"),
+        ("\nnode_id\u{a0}= 1\n".as_bytes(), "at line 2 column "),
+        ("storage = “redb”\n".as_bytes(), "at line 1 column "),
+        ("storage = \"redb\u{200b}\"\n".as_bytes(), "it is not one of the choices"),
     ] {
         assert_check(dir.path(), &["--config", &save(dir.path(), "aspen.toml", saved)], REFUSED, cause);
     }
@@ -137,23 +134,56 @@ fn a_configuration_that_cannot_be_read_is_refused_with_the_cause() {
 }
 
 #[test]
-fn json_is_read_with_a_byte_order_mark_and_values_keep_theirs() {
+fn a_token_in_utf16_without_a_mark_is_refused() {
+    let dir = temporary_directory();
+    let file = save(dir.path(), "token", &utf16(TOKEN)[2..]);
+    assert_check(dir.path(), &["--http-token-file", &file], REFUSED, "or as UTF-16 with a byte order mark");
+}
+
+#[test]
+fn a_parsers_error_gives_the_position_and_does_not_quote_the_input() {
     let dir = temporary_directory();
     let mut node = Node::new(1, dir.path(), &[]);
     node.start_serving();
-    let post = |path, body: &[u8]| request(node.http(), "POST", path, &bearer::headers(""), body);
-    let value = "\u{feff}Zürich\u{a0}";
-    for (key, encode) in
-        [("bom", (|text| format!("\u{feff}{text}").into_bytes()) as fn(&str) -> Vec<u8>), ("utf16", utf16)]
-    {
-        post("/write", &encode(&json!({ "put": { "key": key, "value": value } }).to_string())).ok();
-        let found = post("/v3/kv/range", &encode(&json!({ "key": bearer::text(key) }).to_string())).ok();
-        assert_eq!(found["kvs"][0]["value"], bearer::text(value));
+    let secret = "Zk3m9QpLx7Vb2NcR8tYw4HsJ6dFg1AeU5iOo0KzXqWE";
+    let assert_hidden = |said: &str, part: &str| {
+        assert!(said.contains(part) && !said.contains(&secret[..8]) && said.len() < 2_000, "{part}: {said}");
+    };
+    let large = secret.repeat(20_000);
+    for (path, body, part) in [
+        ("/write", json!({ "put": large }), "invalid type: string, expected"),
+        ("/write", json!({ &large: 1 }), "unknown field `…`, expected"),
+        ("/v3/kv/range", json!({ "limit": large }), "in the field limit at line 1 column"),
+    ] {
+        let refused = node.post(path, &body);
+        assert_eq!(refused.status, 400, "{part}");
+        assert_hidden(&refused.body, part);
     }
+    let addr = format!("http://{}", node.http());
+    for (command, json) in [
+        (&["txn"][..], format!("{{\n\"success\": \"{large}\"}}")),
+        (&["import", "--file"], format!("{{\n\"keys\": \"{large}\"}}")),
+    ] {
+        let file = save(dir.path(), "input.json", json);
+        let output = run(programs::ASPEN, dir.path(), &[&["--addr", &addr], command, &[&file]].concat());
+        assert_eq!(output.status.code(), Some(2), "{command:?}");
+        assert_hidden(&String::from_utf8(output.stderr).unwrap(), "expected a sequence at line 2 column");
+    }
+    let (code, said) = check(dir.path(), &["--config", &save(dir.path(), "secret", format!("{secret}=\n"))]);
+    assert_eq!(code, REFUSED);
+    assert_hidden(&said, "at line 1 column");
+}
+
+#[test]
+fn a_json_file_may_be_utf16_but_a_request_body_may_not() {
+    let dir = temporary_directory();
+    let mut node = Node::new(1, dir.path(), &[]);
+    node.start_serving();
     for path in ["/write", "/v3/kv/range"] {
-        let refused = post(path, "{\u{a0}}".as_bytes());
-        assert!(refused.status == 400 && refused.body.contains("a no-break space"), "{refused:?}");
+        let refused = request(node.http(), "POST", path, &bearer::headers(""), &utf16("{}"));
+        assert!(refused.status == 400 && refused.body.contains("at line 1 column 1"), "{refused:?}");
     }
+    let value = "\u{feff}Zürich\u{a0}";
     let txn = json!({ "success": [{ "put": { "key": "txn", "value": value } }] });
     let txn = save(dir.path(), "txn.json", utf16(&txn.to_string()));
     let output =

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::sync::LazyLock;
 
-use aspen_client::text;
+use aspen_client::parse_error::ParseError;
 use bytes::Bytes;
 use data_encoding::{BASE64_NOPAD, Encoding};
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -21,7 +21,7 @@ use serde::de::{
 use tonic::Status;
 
 use crate::admission::elements::{describe, ensure_within_ceiling};
-use crate::refusal::{Refusal, shortened};
+use crate::refusal::Refusal;
 
 /// A lenient base64 decoder for text whose padding has been removed. It accepts the standard and the URL-safe
 /// alphabet, and ignores line breaks, which the program `base64` writes.
@@ -53,8 +53,6 @@ impl Iterator for Transcoded {
 /// Converts JSON to protobuf messages of the type `name`. The body of a stream may have several messages in a
 /// row. A blank body or `null` yields one empty message.
 pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
-    let json =
-        text::to_utf8(json).map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
     let json = match json.trim_ascii_end() {
         b"" | b"null" => b"{}",
         json => json,
@@ -67,9 +65,8 @@ pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
         let elements = Cell::new(0);
         let message = parser.deserialize_map(Object { descriptor: &descriptor, elements: &elements });
         ensure_within_ceiling(elements.get())?;
-        let message = message.map_err(|error| {
-            Status::invalid_argument(shortened(text::explain_json(rest, error)).to_string())
-        })?;
+        let message =
+            message.map_err(|error| Status::invalid_argument(ParseError::from(error).to_string()))?;
         rest = &rest[parser.into_iter::<()>().byte_offset()..];
         append_with_length(&message, &mut all);
     }
@@ -191,7 +188,7 @@ impl Element<'_> {
             }
             _ => None,
         };
-        let bits = bits.ok_or_else(|| E::invalid_value(Unexpected::Other(&number.to_string()), &self))?;
+        let bits = bits.ok_or_else(|| E::invalid_value(Unexpected::Other("integer"), &self))?;
         self.write_varint(bits);
         Ok(())
     }

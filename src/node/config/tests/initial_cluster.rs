@@ -20,7 +20,7 @@ fn a_list_that_could_form_no_cluster_is_refused() {
     let (_dir, path) = private_file(SECRET);
     for (names, part) in [
         ("a,b,A:4601", "a:4601 twice"),
-        ("a,b c", "'b c' is not"),
+        ("a,b c", "entry 2 is not"),
         ("a,10.0.0.1:0", "is not"),
         ("a=http://10.0.0.1:2380,b=http://10.0.0.2:2380", "list only the hosts"),
         ("a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p", "16 nodes"),

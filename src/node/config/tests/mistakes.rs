@@ -54,3 +54,32 @@ fn the_summary_counts_the_listed_hosts() {
     let summary = given.load().unwrap().summary();
     assert!(summary.ends_with(":4601, 3 nodes in initial_cluster"), "{summary}");
 }
+
+#[test]
+fn a_secret_in_the_wrong_place_is_not_repeated() {
+    const SECRET: &str = "Zk3m9QpLx7Vb2NcR8tYw/HsJ6dFg1AeU5iOo0KzXqWE";
+    let file = |text: &str| Given::file(text.replace("SECRET", SECRET).leak());
+    for (given, part) in [
+        (file("auto_tls = true\ncluster_secret = SECRET"), "at line 2 column "),
+        (file("SECRET=\n"), "at line 1 column "),
+        (file("'SECRET' = 1"), "unknown key '…'"),
+        (file("cluster_secret = 'SECRET'"), "Did you mean 'cluster_secret_file'?"),
+        (file("auto_tls = 'SECRET'"), "auto_tls, set by file"),
+        (file("storage = 'SECRET'"), "it is not one of the choices"),
+        (file("iroh_relay = 'SECRET'"), "the value is not 'disabled', 'n0' or"),
+        (file("iroh_allow = ['eth0', 'SECRET']"), "in entry 2, the value is not a network"),
+        (file("client_keys = ['SECRET']"), "in entry 1, the value is not a public key"),
+        (file("peers = ['ticket1', 'SECRET']"), "entry 2 is not a valid ticket"),
+        (file("peers = [{ 'SECRET' = 1 }]"), "the field '…' is not one of name, node_id"),
+        (file("users.ann.'SECRET' = 1"), "users.ann.… is not a setting"),
+        (Given::env("ASPEN_NODE_ID", SECRET), "node_id, set by environment variable ASPEN_NODE_ID"),
+        (Given::flags(&["--http-addr", SECRET]), "http_addr, set by flag --http-addr"),
+    ] {
+        let error = given.load().unwrap_err();
+        let shown = format!("{error} {error:?}");
+        assert!(
+            shown.contains(part) && !shown.contains(&SECRET[..8]),
+            "no '{part}', or the secret, in: {shown}"
+        );
+    }
+}

@@ -39,7 +39,7 @@ async fn bad_export_names_its_line_and_changes_nothing() {
         ("app/b", "b", "outside"),
         ("app/b", "", "empty key"),
         (r#""""#, "5", "in quotes"),
-        (r#""""#, "“”", "typographic quote"),
+        (r#""""#, "“”", "expected value"),
         (r#""""#, r#"{"base64": "?"}"#, "invalid base64"),
         (r#""""#, r#""", "lease": 1"#, "unknown field"),
         (r#""""#, r#""", "value": "x""#, "duplicate field"),
