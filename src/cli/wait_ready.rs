@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use aspen_client::environment::context::NONE;
 use aspen_client::tls::Connector;
-use aspen_client::unreached::Unreached;
-use aspen_client::{Address, AnyConnector, ClientError, KvClient};
+use aspen_client::{Address, AnyConnector, ClientError, KvClient, Unreached};
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
@@ -122,8 +121,7 @@ pub(super) async fn explain(error: CliError) -> CliError {
 }
 
 fn is_from_closed_port_of_unit(error: &CliError) -> bool {
-    let CliError::Client(ClientError::Unreachable { tried, reason, outcome_unknown: None, .. }) = error
-    else {
+    let CliError::Client(ClientError::Unreachable { tried, cause, outcome_unknown: None, .. }) = error else {
         return false;
     };
     let is_own = |node: &LocalNode, address: &Address| {
@@ -131,7 +129,7 @@ fn is_from_closed_port_of_unit(error: &CliError) -> bool {
             || *address == node.certified_address()
             || node.socket_instead_of_port().as_ref() == Some(address)
     };
-    matches!(Unreached::of(reason), Unreached::Refused | Unreached::NoSocket)
+    matches!(cause, Unreached::Refused | Unreached::NoSocket)
         && LocalNode::is_of_unit()
         && LocalNode::find().is_ok_and(|node| tried.iter().any(|address| is_own(&node, address)))
 }

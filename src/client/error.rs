@@ -5,7 +5,7 @@ use aspen_model::{ClusterId, KvError, code};
 use bytes::Bytes;
 
 use super::Address;
-use crate::unreached::{NOT_TLS, Unreached, certificate_advice, denial, is_handshake_failure};
+use crate::unreached::Unreached;
 
 /// Codes whose error message already says that the outcome is unknown.
 const UNKNOWN_OUTCOME_CODES: [&str; 2] = [code::OUTCOME_UNKNOWN, code::TIMEOUT];
@@ -67,13 +67,15 @@ pub enum ClientError {
         outcome_unknown: Option<Effect>,
     },
     /// No node answered in time.
-    #[error("{}{}", unreached(.tried, *.waited_ms, .reason), unknown(*.outcome_unknown))]
+    #[error("{}{}", unreached(.tried, *.waited_ms, *.cause, .reason), unknown(*.outcome_unknown))]
     Unreachable {
         /// The addresses that were tried.
         tried: Vec<Address>,
         /// The total time of all attempts.
         waited_ms: u64,
-        /// Why the last attempt failed.
+        /// The kind of the failure.
+        cause: Unreached,
+        /// Why the last attempt at each address failed, in words.
         reason: String,
         /// What an attempt of this request may have changed. `None` if [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
@@ -218,21 +220,24 @@ impl ClientError {
             Self::Unreachable { tried, .. } if tried.iter().any(Address::is_embedded) => {
                 "await the node's `ready`, or start the node again if it has ended"
             }
-            Self::Unreachable { reason, .. } if denial(reason).is_some() => {
+            Self::Unreachable { cause: Unreached::Denied, .. } => {
                 "add this user to the socket's group and log in again, or use sudo. The node's setting `unix_socket_group` gives the socket a group"
             }
-            Self::Unreachable { tried, reason, .. }
-                if tried.iter().any(Address::has_tls) && Unreached::of(reason).may_be_tls() =>
+            Self::Unreachable { cause: Unreached::CertificateHost, .. } => {
+                "use a host that the node's certificate has. With auto_tls, the node's setting allowed_hosts adds a host to its certificate"
+            }
+            Self::Unreachable { cause: Unreached::CertificateDates, .. } => {
+                "check the clocks of this machine and of the node. If both are right, renew the node's certificate"
+            }
+            Self::Unreachable { tried, cause: Unreached::NotTls | Unreached::Other, .. }
+                if tried.iter().any(|address| address.has_tls() && !address.has_scheme()) =>
             {
-                let is_tls_implied = tried.iter().any(|address| address.has_tls() && !address.has_scheme());
-                let may_be_plain = reason.contains(NOT_TLS) || !is_handshake_failure(reason);
-                match certificate_advice(reason) {
-                    Some(advice) => advice,
-                    None if is_tls_implied && may_be_plain => PLAIN_ACTION,
-                    None => {
-                        "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
-                    }
-                }
+                PLAIN_ACTION
+            }
+            Self::Unreachable { tried, cause, .. }
+                if tried.iter().any(Address::has_tls) && cause.may_be_tls() =>
+            {
+                "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
             }
             Self::Unreachable { .. } => {
                 "check that the nodes are running, that the addresses are correct, and that no firewall blocks them"
@@ -356,11 +361,11 @@ fn unknown_unless_stated(error: &ErrorBody, outcome_unknown: Option<Effect>) -> 
     }
 }
 
-fn unreached(tried: &[Address], waited_ms: u64, reason: &str) -> String {
-    match denial(reason) {
-        Some(denial) => format!("cannot connect to {}: {denial}", list(tried)),
-        None if is_handshake_failure(reason) => format!("no TLS connection to {}: {reason}", list(tried)),
-        None => format!("no answer within {waited_ms} ms from {}: {reason}", list(tried)),
+fn unreached(tried: &[Address], waited_ms: u64, cause: Unreached, reason: &str) -> String {
+    match cause {
+        Unreached::Denied => format!("cannot connect to {}: {reason}", list(tried)),
+        _ if cause.is_handshake_failure() => format!("no TLS connection to {}: {reason}", list(tried)),
+        _ => format!("no answer within {waited_ms} ms from {}: {reason}", list(tried)),
     }
 }
 

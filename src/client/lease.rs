@@ -220,6 +220,7 @@ impl KvClient {
         ClientError::Unreachable {
             tried: self.inner.http.addresses(),
             waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
+            cause: crate::Unreached::Absent,
             reason: reason.to_owned(),
             outcome_unknown: None,
         }

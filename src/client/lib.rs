@@ -177,6 +177,7 @@ pub use login::Login;
 pub use mirror::{Mirror, View};
 #[doc(hidden)]
 pub use request::WriteCounts;
+pub use unreached::Unreached;
 pub use watch::{Changes, Watch};
 
 use self::request::Http;

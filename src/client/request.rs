@@ -38,7 +38,7 @@ use crate::login::Login;
 use crate::retry::Attempt;
 use crate::tls::{CONNECT_TIMEOUT_MS, refuses_certificate};
 use crate::token::HttpToken;
-use crate::unreached::{CONNECT_TIMED_OUT, REQUEST_TIMED_OUT, with_dates};
+use crate::unreached::{Denial, Unreached, causes, with_dates};
 
 /// Default time after which a call fails if no address accepts connections. It is longer than a node's
 /// restart, so that programs which use this library survive one.
@@ -308,10 +308,13 @@ impl Http {
         let until = call.deadline.at.min(Instant::now() + call.attempt_timeout);
         match tokio::time::timeout_at(until, exchange).await {
             Ok(Ok(attempt) | Err(attempt)) => attempt,
-            Err(_) if connection.connection_metadata().is_none() => {
-                Attempt::NotSent { reason: CONNECT_TIMED_OUT.to_owned() }
+            Err(_) if connection.connection_metadata().is_none() => Attempt::NotSent {
+                cause: Unreached::Absent,
+                reason: "the connection attempt timed out".to_owned(),
+            },
+            Err(_) => {
+                Attempt::NoAnswer { cause: Unreached::Absent, reason: "the request timed out".to_owned() }
             }
-            Err(_) => Attempt::NoAnswer { reason: REQUEST_TIMED_OUT.to_owned() },
         }
     }
 
@@ -342,14 +345,18 @@ impl Http {
 /// Classifies an error that occurred before the response headers arrived: either the request was never sent,
 /// or it may have been sent and got no answer.
 fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
-    let reason = with_causes(error);
+    // A failure to connect without a known cause is that of a name lookup or of a route.
+    let cause =
+        Unreached::of(error).unwrap_or(if error.is_connect() { Unreached::Absent } else { Unreached::Other });
+    let denial = causes(error).find(|cause| cause.is::<Denial>());
+    let reason = denial.map_or_else(|| with_causes(error), ToString::to_string);
     if refuses_certificate(error) {
         let reason = format!("{reason}; the node's log says what is wrong with this client's certificate");
-        Attempt::NotSent { reason }
+        Attempt::NotSent { cause, reason }
     } else if error.is_connect() {
-        Attempt::NotSent { reason }
+        Attempt::NotSent { cause, reason }
     } else {
-        Attempt::NoAnswer { reason }
+        Attempt::NoAnswer { cause, reason }
     }
 }
 
@@ -372,7 +379,10 @@ async fn read_body(
         }),
         REPLY_MAX_BYTES,
     );
-    let body = body.collect().await.map_err(|error| Attempt::NoAnswer { reason: error.to_string() })?;
+    let body = body
+        .collect()
+        .await
+        .map_err(|error| Attempt::NoAnswer { cause: Unreached::Other, reason: error.to_string() })?;
     let body = body.to_bytes();
     Ok(match mismatch {
         Some(mismatch) => Attempt::OtherCluster { mismatch, status, body },

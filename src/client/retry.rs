@@ -16,7 +16,7 @@ use super::address::hinted;
 use super::{Address, ClientError};
 use crate::codes::{UNCERTAIN, is_retryable};
 use crate::error::ClusterMismatch;
-use crate::unreached::denial;
+use crate::unreached::Unreached;
 
 /// Error codes that a node would keep returning, so the request is worth retrying only at another node.
 const LASTING: [&str; 5] =
@@ -31,9 +31,9 @@ pub(super) enum Attempt {
     /// A node has accepted a streaming request. Holds the response, whose body is unread.
     Opened(Box<Response<Incoming>>),
     /// No node received the request.
-    NotSent { reason: String },
+    NotSent { cause: Unreached, reason: String },
     /// The request may have been sent, but no complete response came back.
-    NoAnswer { reason: String },
+    NoAnswer { cause: Unreached, reason: String },
 }
 
 impl Attempt {
@@ -94,6 +94,8 @@ pub(super) struct Again {
     pub(super) error: Option<ClientError>,
     /// A description of the failure for logs. It is set even if no node answered.
     pub(super) reason: String,
+    /// Why no node answered. It means nothing if `error` is set.
+    pub(super) cause: Unreached,
     /// The leader's address, if the node named one.
     pub(super) leader: Option<Address>,
     /// Whether the request may have taken effect.
@@ -104,7 +106,13 @@ impl Again {
     /// Turns a node's refusal into a failure that may be retried, because another member may accept the
     /// request.
     pub(super) fn after(error: ClientError) -> Self {
-        Self { reason: error.to_string(), error: Some(error), leader: None, unsure: false }
+        Self {
+            reason: error.to_string(),
+            cause: Unreached::Other,
+            error: Some(error),
+            leader: None,
+            unsure: false,
+        }
     }
 
     /// How likely a retry at the same node is to succeed.
@@ -114,7 +122,7 @@ impl Again {
             Some(error) if [code::NO_QUORUM, code::READ_TIMED_OUT].contains(&error.code()) => {
                 RetryOutlook::Little
             }
-            None if denial(&self.reason).is_some() => RetryOutlook::None,
+            None if self.cause == Unreached::Denied => RetryOutlook::None,
             // No node received the request.
             None if !self.unsure => RetryOutlook::Little,
             _ => RetryOutlook::Fair,
@@ -150,10 +158,12 @@ fn judge_with(
     address: &Address,
     attempt: Attempt,
 ) -> RetryDecision {
-    let again = |reason, unsure| RetryDecision::Again(Again { error: None, reason, leader: None, unsure });
+    let again = |cause, reason, unsure| {
+        RetryDecision::Again(Again { error: None, reason, cause, leader: None, unsure })
+    };
     let (status, body) = match attempt {
-        Attempt::NotSent { reason } => return again(reason, false),
-        Attempt::NoAnswer { reason } => return again(reason, true),
+        Attempt::NotSent { cause, reason } => return again(cause, reason, false),
+        Attempt::NoAnswer { cause, reason } => return again(cause, reason, true),
         Attempt::OtherCluster { mismatch, status, body } => {
             return judge_other_cluster(address, mismatch, status, &body);
         }
@@ -177,7 +187,7 @@ fn judge_with(
         Err(_) if status.is_server_error() => {
             let reason = "the body is not an Aspen error".to_owned();
             let error = Some(not_understood(address, status, reason.clone()));
-            RetryDecision::Again(Again { error, reason, leader: None, unsure: true })
+            RetryDecision::Again(Again { error, reason, cause: Unreached::Other, leader: None, unsure: true })
         }
         Err(error) => {
             RetryDecision::Fail { error: not_understood(address, status, error.to_string()), unsure: false }
@@ -205,6 +215,7 @@ pub(super) fn judge_membership(_: Option<StatusCode>, address: &Address, attempt
     RetryDecision::Again(Again {
         error: None,
         reason: "no member answers".to_owned(),
+        cause: Unreached::Other,
         leader: None,
         unsure: false,
     })
@@ -245,7 +256,7 @@ fn judge_refusal(address: &Address, error: ErrorBody) -> RetryDecision {
     let address = address.clone();
     let error = ClientError::Refused { error: Box::new(error), address, outcome_unknown: None };
     if is_retryable {
-        RetryDecision::Again(Again { error: Some(error), reason, leader, unsure })
+        RetryDecision::Again(Again { error: Some(error), reason, cause: Unreached::Other, leader, unsure })
     } else {
         RetryDecision::Fail { error, unsure: false }
     }

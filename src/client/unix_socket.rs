@@ -9,7 +9,7 @@ use tokio::fs;
 use tokio::net::UnixStream;
 
 use crate::system::{DirectoryAlias, is_socket_path};
-use crate::unreached::DENIED;
+use crate::unreached::Denial;
 
 /// Pause before the single retry after a "permission denied" error. The error may be temporary, because a
 /// starting node sets the socket's group and mode just after creating it.
@@ -55,7 +55,7 @@ pub(super) async fn connect(path: &str) -> io::Result<UnixStream> {
     }
     match connect_once(path).await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            Err(io::Error::new(error.kind(), format!("{DENIED}: {}", who_may(path).await)))
+            Err(io::Error::new(error.kind(), Denial(who_may(path).await)))
         }
         opened => opened,
     }

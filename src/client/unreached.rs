@@ -1,48 +1,103 @@
-//! Classifies why an attempt got no answer. No other module may search the reason of such a failure for a
-//! phrase.
-//!
-//! The released type `ClientError::Unreachable` holds its reason as text, and cannot get another field. The
-//! phrases of the system and of libraries are therefore listed here, and the tests compare them with their
-//! real sources.
+//! Classifies why an attempt got no answer, by the types of its errors.
 
+use std::error::Error;
+use std::io::{self, ErrorKind};
+
+use rustls::CertificateError;
 use x509_parser::time::ASN1Time;
 
-/// Why no node answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why no node answered. If the addresses have failed in different ways, the cause that is listed first here
+/// counts, because it says the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Unreached {
+    /// This user may not use the Unix socket.
+    Denied,
+    /// The server's certificate has the right CA, but lacks the host.
+    CertificateHost,
+    /// The server's certificate has the right CA, but is not valid at this time.
+    CertificateDates,
+    /// The server's certificate is invalid for another reason, such as an unknown CA.
+    Certificate,
+    /// The server has answered a TLS handshake without TLS.
+    NotTls,
+    /// The TLS handshake has failed otherwise. For example, the server refuses this client's certificate.
+    Handshake,
     /// Nothing listens at the address.
     Refused,
     /// The Unix socket does not exist.
     NoSocket,
     /// The host has no address or route, or the attempt timed out.
     Absent,
-    /// The client does not accept the server's certificate.
-    Certificate,
-    /// The cause is none of the others.
+    /// The cause is none of the others. For example, the server has closed the connection.
     Other,
 }
 
-/// The reason of an attempt that had no connection at its timeout.
-pub(crate) const CONNECT_TIMED_OUT: &str = "the connection attempt timed out";
+/// The error of a Unix socket that this user may not use. It holds the text that says who may.
+#[derive(Debug, thiserror::Error)]
+#[error("this user may not use the socket: {0}")]
+pub struct Denial(pub(crate) String);
 
-/// The reason of an attempt that had a connection, but no reply, at its timeout.
-pub(crate) const REQUEST_TIMED_OUT: &str = "the request timed out";
+impl Unreached {
+    /// Classifies `error` by the first of its causes that is known, if there is one.
+    pub(crate) fn of(error: &(dyn Error + 'static)) -> Option<Self> {
+        causes(error).find_map(|cause| {
+            if let Some(error) = cause.downcast_ref() {
+                return Some(Self::of_tls(error));
+            }
+            if cause.is::<Denial>() {
+                return Some(Self::Denied);
+            }
+            match cause.downcast_ref::<io::Error>()?.kind() {
+                ErrorKind::ConnectionRefused => Some(Self::Refused),
+                ErrorKind::NotFound => Some(Self::NoSocket),
+                ErrorKind::TimedOut => Some(Self::Absent),
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+                    Some(Self::Other)
+                }
+                _ => None,
+            }
+        })
+    }
 
-/// Begins the reason of an attempt on a Unix socket that this user may not use.
-pub(crate) const DENIED: &str = "this user may not use the socket";
+    fn of_tls(error: &rustls::Error) -> Self {
+        use CertificateError::{ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYetContext};
+        use rustls::Error::{AlertReceived, General, InvalidCertificate, InvalidMessage, Other};
+        match error {
+            InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => Self::CertificateHost,
+            InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => Self::CertificateDates,
+            InvalidCertificate(_) => Self::Certificate,
+            InvalidMessage(_) => Self::NotTls,
+            // The verifiers in `tls` refuse a certificate with `General` and `Other`.
+            AlertReceived(_) | General(_) | Other(_) => Self::Handshake,
+            _ => Self::Other,
+        }
+    }
 
-/// Part of the reason of an attempt with TLS at a server that has answered without it.
-pub(crate) const NOT_TLS: &str = "received corrupt message";
+    /// Whether the server's certificate is invalid.
+    pub fn is_certificate(self) -> bool {
+        matches!(self, Self::CertificateHost | Self::CertificateDates | Self::Certificate)
+    }
 
-/// Returns the part of `reason` that says who may use a Unix socket, without the HTTP library's text before
-/// it. Returns `None` if `reason` describes another failure.
-pub fn denial(reason: &str) -> Option<&str> {
-    reason.find(DENIED).map(|start| &reason[start..])
+    /// Whether a server has answered, and the TLS handshake with it has failed.
+    pub fn is_handshake_failure(self) -> bool {
+        self.is_certificate() || matches!(self, Self::NotTls | Self::Handshake)
+    }
+
+    /// Whether a server may have answered, so that the TLS settings can be the cause.
+    pub(crate) fn may_be_tls(self) -> bool {
+        self.is_handshake_failure() || self == Self::Other
+    }
 }
 
-/// Whether `reason` says that a server has answered, and that the TLS handshake with it has failed.
-pub fn is_handshake_failure(reason: &str) -> bool {
-    ["certificate", "received fatal alert", NOT_TLS].iter().any(|phrase| reason.contains(phrase))
+/// Returns `error` and its causes. They include the errors inside an `io::Error`, which its `source` skips.
+pub(crate) fn causes<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
+        Some(error) => Some(error.get_ref()?),
+        None => error.source(),
+    })
 }
 
 /// Replaces the Unix seconds in the message of rustls about a certificate's dates.
@@ -63,118 +118,67 @@ pub fn with_dates(reason: &str) -> String {
     reworded().unwrap_or_else(|| reason.to_owned())
 }
 
-/// Returns advice if `reason` says that the server's certificate has the right CA, but lacks the host or is
-/// not valid at this time.
-pub(crate) fn certificate_advice(reason: &str) -> Option<&'static str> {
-    if reason.contains("certificate not valid for name") {
-        return Some(
-            "use a host that the node's certificate has. With auto_tls, the node's setting allowed_hosts adds a host to its certificate",
-        );
-    }
-    let has_other_dates =
-        ["certificate expired", "certificate not valid yet"].iter().any(|phrase| reason.contains(phrase));
-    has_other_dates.then_some(
-        "check the clocks of this machine and of the node. If both are right, renew the node's certificate",
-    )
-}
-
-/// The first phrase that a reason contains decides its cause. A reason can list the failures of several
-/// addresses, so the phrases that show that a server has answered come first.
-const PHRASES: [(&str, Unreached); 9] = [
-    ("invalid peer certificate", Unreached::Certificate),
-    ("received fatal alert", Unreached::Other),
-    ("Connection refused", Unreached::Refused),
-    ("No such file or directory", Unreached::NoSocket),
-    ("tcp connect error", Unreached::Absent),
-    ("dns error", Unreached::Absent),
-    ("timed out", Unreached::Absent),
-    (CONNECT_TIMED_OUT, Unreached::Absent),
-    (REQUEST_TIMED_OUT, Unreached::Absent),
-];
-
-impl Unreached {
-    /// Classifies the `reason` of a `ClientError::Unreachable`.
-    pub fn of(reason: &str) -> Self {
-        let found = PHRASES.into_iter().find(|&(phrase, _)| reason.contains(phrase));
-        found.map_or(Self::Other, |(_, cause)| cause)
-    }
-
-    /// Whether a server may have answered, so that the TLS settings can be the cause.
-    pub(crate) fn may_be_tls(self) -> bool {
-        matches!(self, Self::Certificate | Self::Other)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::net::{SocketAddr, TcpListener};
+    use std::time::Duration;
 
-    use hyper::Uri;
-    use hyper_util::client::legacy::connect::HttpConnector;
-    use hyper_util::client::legacy::connect::dns::Name;
-    use tower::{ServiceExt, service_fn};
+    use rustls::CertificateError::{ExpiredContext, NotValidForName, NotValidYetContext, UnknownIssuer};
+    use rustls::pki_types::UnixTime;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
 
     use super::*;
     use crate::request::with_causes;
+    use crate::{ClientError, KvClient};
 
     #[test]
-    fn a_certificate_for_another_host_or_time_gets_its_own_advice() {
-        use rustls::CertificateError::{
-            ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer,
-        };
-        let time = rustls::pki_types::UnixTime::now();
-        let advice = |error| certificate_advice(&rustls::Error::InvalidCertificate(error).to_string());
-        let other_host = NotValidForNameContext { expected: "a".try_into().unwrap(), presented: Vec::new() };
-        assert!(advice(other_host).unwrap().contains("allowed_hosts"));
-        assert!(advice(ExpiredContext { time, not_after: time }).unwrap().contains("clocks"));
-        assert!(advice(NotValidYetContext { time, not_before: time }).unwrap().contains("clocks"));
-        assert_eq!(advice(UnknownIssuer), None);
-    }
-
-    #[test]
-    fn a_certificate_for_another_time_is_a_failed_handshake_with_dates() {
-        use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
-        let day = |days: u64| {
-            rustls::pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(days * 86_400))
-        };
+    fn a_certificate_for_another_time_is_reported_with_dates() {
+        let day = |days: u64| UnixTime::since_unix_epoch(Duration::from_secs(days * 86_400));
         for (error, expected) in [
             (ExpiredContext { time: day(20), not_after: day(10) }, "after Jan 11 00:00:00 1970"),
             (NotValidYetContext { time: day(20), not_before: day(30) }, "before Jan 31 00:00:00 1970"),
         ] {
-            let reason = with_causes(&rustls::Error::InvalidCertificate(error));
+            let error = rustls::Error::InvalidCertificate(error);
+            let reason = with_causes(&error);
             assert!(reason.contains(expected) && reason.contains("shows Jan 21"), "{reason}");
-            assert!(is_handshake_failure(&reason) && certificate_advice(&reason).is_some(), "{reason}");
+            assert_eq!(Unreached::of(&error), Some(Unreached::CertificateDates));
         }
-        assert!(!is_handshake_failure(CONNECT_TIMED_OUT));
+    }
+
+    #[test]
+    fn a_cause_is_found_inside_io_errors_and_never_in_a_text() {
+        let of = |error: rustls::Error| Unreached::of(&io::Error::other(io::Error::other(error)));
+        assert_eq!(of(NotValidForName.into()), Some(Unreached::CertificateHost));
+        assert_eq!(of(UnknownIssuer.into()), Some(Unreached::Certificate));
+        let alert = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired);
+        assert_eq!(of(alert), Some(Unreached::Handshake));
+        assert_eq!(Unreached::of(&io::Error::other(Denial("root may".into()))), Some(Unreached::Denied));
+        assert_eq!(Unreached::of(&io::Error::other("invalid peer certificate: Connection refused")), None);
+    }
+
+    async fn cause_at(addresses: &[String]) -> Unreached {
+        let addresses = addresses.iter().map(|address| address.parse().unwrap());
+        let client = KvClient::builder().addresses(addresses).timeout(Duration::from_secs(1)).build();
+        match client.unwrap().get("a").await {
+            Err(ClientError::Unreachable { cause, .. }) => cause,
+            other => panic!("{other:?}"),
+        }
     }
 
     #[tokio::test]
-    async fn phrases_match_the_errors_of_their_sources() {
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let uri: Uri = format!("http://{closed}").parse().unwrap();
-        let refused = HttpConnector::new().oneshot(uri).await.unwrap_err();
-        let resolver = service_fn(|_: Name| {
-            std::future::ready(Err::<std::vec::IntoIter<SocketAddr>, _>(io::Error::other("no such name")))
+    async fn an_error_names_the_cause_that_says_the_most() {
+        let plain = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let addresses = [format!("http://{closed}"), format!("https://{}", plain.local_addr().unwrap())];
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = plain.accept().await {
+                stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.ok();
+                stream.read_to_end(&mut Vec::new()).await.ok();
+            }
         });
-        let lookup = HttpConnector::new_with_resolver(resolver).oneshot(Uri::from_static("http://localhost"));
-        let unresolved = lookup.await.unwrap_err();
         let dir = tempfile::tempdir().unwrap();
-        let missing = tokio::net::UnixStream::connect(dir.path().join("socket")).await.unwrap_err();
-        let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        let alert = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired);
-        for (reason, cause) in [
-            (format!("{untrusted}; {}", with_causes(&refused)), Unreached::Certificate),
-            (format!("{alert}; {CONNECT_TIMED_OUT}"), Unreached::Other),
-            (with_causes(&refused), Unreached::Refused),
-            (refused.to_string(), Unreached::Absent),
-            (with_causes(&unresolved), Unreached::Absent),
-            (io::Error::from(io::ErrorKind::TimedOut).to_string(), Unreached::Absent),
-            (missing.to_string(), Unreached::NoSocket),
-            (untrusted.to_string(), Unreached::Certificate),
-            (rustls::Error::DecryptError.to_string(), Unreached::Other),
-        ] {
-            assert_eq!(Unreached::of(&reason), cause, "{reason}");
-        }
+        let missing = [format!("unix://{}/socket", dir.path().display())];
+        let causes = tokio::join!(cause_at(&addresses[..1]), cause_at(&addresses), cause_at(&missing));
+        assert_eq!(causes, (Unreached::Refused, Unreached::NotTls, Unreached::NoSocket));
     }
 }

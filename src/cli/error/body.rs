@@ -1,7 +1,6 @@
 //! The stable code of each error, and the advice that is printed with it.
 
-use aspen_client::unreached::{Unreached, denial};
-use aspen_client::{BuildError, ClientError};
+use aspen_client::{BuildError, ClientError, Unreached};
 use aspen_model::code;
 use aspen_model::json::ErrorBody;
 
@@ -309,9 +308,9 @@ impl CliError {
 
 /// Returns the advice for `error` if it says that the private socket of a host's node cannot be reached.
 fn action_for_host(error: &ClientError) -> Option<&'static str> {
-    let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return None };
+    let ClientError::Unreachable { tried, cause, outcome_unknown: None, .. } = error else { return None };
     host::node().filter(|node| tried.contains(&node.socket))?;
-    Some(if denial(reason).is_some() {
+    Some(if *cause == Unreached::Denied {
         "run the command as the program's user, or as root"
     } else {
         HOST_ACTION
@@ -321,7 +320,7 @@ fn action_for_host(error: &ClientError) -> Option<&'static str> {
 /// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the
 /// connection.
 fn is_refused_locally(error: &ClientError) -> bool {
-    let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
-    Unreached::of(reason) == Unreached::Refused
+    let ClientError::Unreachable { tried, cause, outcome_unknown: None, .. } = error else { return false };
+    *cause == Unreached::Refused
         && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address())
 }

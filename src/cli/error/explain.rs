@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use aspen_client::token::HttpToken;
-use aspen_client::unreached::{Unreached, is_handshake_failure};
-use aspen_client::{BuildError, ClientError, ContextError};
+use aspen_client::{BuildError, ClientError, ContextError, Unreached};
 use aspen_model::code;
 use aspen_transport::ticket::is_ticket;
 
@@ -49,7 +48,7 @@ impl CliError {
             {
                 of_parent()
             }
-            Self::Client(ClientError::Unreachable { reason, .. }) if is_handshake_failure(reason) => {
+            Self::Client(ClientError::Unreachable { cause, .. }) if cause.is_handshake_failure() => {
                 (listed(globals.tls_settings()), None)
             }
             Self::Client(ClientError::Unreachable { outcome_unknown, .. }) => {
@@ -107,9 +106,7 @@ impl CliError {
         let lacks_address = matches!(problem, LocalNodeError::Settings { .. });
         let is_cause = match &self {
             Self::Client(error) if error.is_outcome_unknown() => false,
-            Self::Client(ClientError::Unreachable { reason, .. }) => {
-                lacks_address || Unreached::of(reason) == Unreached::Certificate
-            }
+            Self::Client(ClientError::Unreachable { cause, .. }) => lacks_address || cause.is_certificate(),
             Self::Client(error) if matches!(error.code(), code::UNAUTHORIZED | code::UNAUTHENTICATED) => {
                 globals.token_file.is_none() && globals.login.is_none()
             }
@@ -124,9 +121,8 @@ impl CliError {
     /// other.
     pub(crate) fn explain_init(self) -> Self {
         match &self {
-            Self::Client(ClientError::Unreachable { reason, outcome_unknown: None, .. })
-                if matches!(Unreached::of(reason), Unreached::Refused | Unreached::NoSocket)
-                    && !host::is_lending() =>
+            Self::Client(ClientError::Unreachable { cause, outcome_unknown: None, .. })
+                if matches!(cause, Unreached::Refused | Unreached::NoSocket) && !host::is_lending() =>
             {
                 Self::NoNodeToInit(Box::new(self))
             }

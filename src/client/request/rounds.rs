@@ -31,7 +31,7 @@ use super::{ABSENT_TIMEOUT_MS, Call, Deadline, Http, Needs, Pending, Pool, Repea
 use crate::retry::{
     Again, AnyReply, Judge, RetryDecision, RetryOutlook, downcast, judge_membership, judge_stream,
 };
-use crate::unreached::{CONNECT_TIMED_OUT, Unreached, is_handshake_failure};
+use crate::unreached::Unreached;
 use crate::{Address, ClientError, Effect};
 
 /// Pause after the first round over all addresses. It doubles with each round, up to `BACKOFF_MAX_MS`.
@@ -71,7 +71,7 @@ struct Progress {
     last_mismatch: Option<ClientError>,
     /// Each address at which an attempt got no answer from a node, with the reason. The latest failure comes
     /// last.
-    unanswered: Vec<(Address, String)>,
+    unanswered: Vec<(Address, Unreached, String)>,
 }
 
 impl Progress {
@@ -81,7 +81,7 @@ impl Progress {
         self.unsure |= again.unsure || again.error.as_ref().is_some_and(ClientError::is_applied);
         self.has_member_answered |= again.is_from_member();
         // The deadline may have cut this attempt short, in which case an earlier one says more.
-        let is_cut_short = again.reason == CONNECT_TIMED_OUT && call.deadline.has_passed();
+        let is_cut_short = again.cause == Unreached::Absent && !again.unsure && call.deadline.has_passed();
         // Store errors from nodes separately from failures to get any answer. A node's error is more useful,
         // so a later timeout must not overwrite it.
         match again.error {
@@ -94,10 +94,10 @@ impl Progress {
                 if (error.code() == code::REMOVED || !error.is_unavailable())
                     && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
-            None if is_cut_short && self.unanswered.iter().any(|(earlier, _)| earlier == address) => {}
+            None if is_cut_short && self.unanswered.iter().any(|(earlier, ..)| earlier == address) => {}
             None => {
-                self.unanswered.retain(|(earlier, _)| earlier != address);
-                self.unanswered.push((address.clone(), again.reason));
+                self.unanswered.retain(|(earlier, ..)| earlier != address);
+                self.unanswered.push((address.clone(), again.cause, again.reason));
             }
         }
         again.leader
@@ -115,7 +115,7 @@ impl Progress {
             RetryOutlook::Little if self.has_reached_node => retry_budget.without_quorum,
             // A node may still start, but a wrong CA or an expired certificate stays.
             RetryOutlook::Little
-                if self.unanswered.iter().all(|(_, reason)| is_handshake_failure(reason)) =>
+                if self.unanswered.iter().all(|(_, cause, _)| cause.is_handshake_failure()) =>
             {
                 retry_budget.absent.min(Duration::from_millis(ABSENT_TIMEOUT_MS))
             }
@@ -137,12 +137,12 @@ impl Progress {
     /// data and no longer knows this client. The unresponsive member might have accepted the request.
     fn doubt_refusal(&mut self) -> Option<String> {
         let Some(refusal @ ClientError::Refused { address, .. }) = &self.last_refusal else { return None };
-        if refusal.is_unavailable() || self.unanswered.iter().all(|(other, _)| other == address) {
+        if refusal.is_unavailable() || self.unanswered.iter().all(|(other, ..)| other == address) {
             return None;
         }
         let doubted = format!("; {address} refused the request: {refusal}");
         self.tried.retain(|other| other != address);
-        self.unanswered.retain(|(other, _)| other != address);
+        self.unanswered.retain(|(other, ..)| other != address);
         self.last_refusal = None;
         Some(doubted)
     }
@@ -151,13 +151,14 @@ impl Progress {
     /// that has failed the TLS handshake says more than a silent one, so its reason comes first.
     fn reasons(&self) -> Vec<(&str, String)> {
         let mut reasons: Vec<(&str, String)> = Vec::new();
-        for (address, reason) in &self.unanswered {
+        let mut unanswered = Vec::from_iter(&self.unanswered);
+        unanswered.sort_by_key(|(_, cause, _)| !cause.may_be_tls());
+        for (address, _, reason) in unanswered {
             match reasons.iter_mut().find(|(listed, _)| *listed == reason.as_str()) {
                 Some((_, addresses)) => addresses.push_str(&format!(", {address}")),
                 None => reasons.push((reason.as_str(), address.to_string())),
             }
         }
-        reasons.sort_by_key(|(reason, _)| !Unreached::of(reason).may_be_tls());
         reasons
     }
 
@@ -184,6 +185,7 @@ impl Progress {
         let mut error = reported.unwrap_or_else(|| ClientError::Unreachable {
             tried: self.tried.clone(),
             waited_ms,
+            cause: self.unanswered.iter().map(|(_, cause, _)| *cause).min().unwrap_or(Unreached::Other),
             reason,
             outcome_unknown: None,
         });
