@@ -165,14 +165,12 @@ impl ApiError {
             Self::Kv(error) => return error.into(),
             Self::Cluster(error) => return error.into(),
             Self::Denied(denied) => {
-                return ErrorBody {
-                    message: denied.to_string(),
-                    ..(&KvError::from((*denied.cause).clone())).into()
-                };
+                return ErrorBody::from(&KvError::from((*denied.cause).clone()))
+                    .with_message(denied.to_string());
             }
             Self::Applied { cause, .. } => {
                 let action = "do not send it as a new write. To get its results, repeat it with the same session and sequence if it has them, or read the keys at that revision or the one before. That needs permission to read the keys, and \"encoding\": \"base64\" for binary data";
-                return ErrorBody { action: action.to_owned(), ..self.body_around(cause) };
+                return self.body_around(cause).with_action(action);
             }
             Self::RevokedButAdmitted { cause } => return self.body_around(cause),
             Self::Form(error) => (error.code(), error.action()),
@@ -271,7 +269,9 @@ impl ApiError {
             ),
             Self::Panicked => (code::INTERNAL, "report this bug, and include the node's log"),
         };
-        ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
+        let mut body = ErrorBody::new(code, self.to_string(), action);
+        body.details = self.details();
+        body
     }
 
     /// Returns the body of `cause`, whose code programs compare, with this error's message and further
@@ -327,6 +327,7 @@ impl ApiError {
 
 /// Returns the node IDs, durations and counts of an `AgentError`, as fields for `details` in the JSON error
 /// body.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn agent_details(error: &AgentError) -> Vec<(&'static str, Value)> {
     match error {
         AgentError::Unreachable { node_id, since_ms, .. } => {
@@ -348,9 +349,13 @@ fn agent_details(error: &AgentError) -> Vec<(&'static str, Value)> {
         | AgentError::NotHandedOver { node_id, .. }
         | AgentError::Failed { node_id, .. } => vec![("node_id", node_id.0.into())],
         AgentError::BadLogFilter { .. } | AgentError::UnsupportedByBackend { .. } => Vec::new(),
+        _ => Vec::new(),
     }
 }
 
+/// The model's errors are non-exhaustive, so this function and those beside it need a wildcard. The lint
+/// fails if the wildcard covers a variant, so each new error still needs a decision.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn kv_status(error: &KvError) -> StatusCode {
     match error {
         KvError::EmptyKey
@@ -402,9 +407,11 @@ fn kv_status(error: &KvError) -> StatusCode {
         KvError::UnsupportedByBackend { .. } => StatusCode::NOT_IMPLEMENTED,
         KvError::LeaderVersion { .. } => StatusCode::BAD_GATEWAY,
         KvError::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn auth_status(error: &AuthError) -> StatusCode {
     match error {
         AuthError::NoUser
@@ -427,9 +434,11 @@ fn auth_status(error: &AuthError) -> StatusCode {
         | AuthError::TooManyClients
         | AuthError::ClientConfigured { .. }
         | AuthError::RootNeeded => StatusCode::CONFLICT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn agent_status(error: &AgentError) -> StatusCode {
     match error {
         AgentError::NotAMember { .. } => StatusCode::NOT_FOUND,
@@ -442,9 +451,11 @@ fn agent_status(error: &AgentError) -> StatusCode {
         | AgentError::Failed { .. } => StatusCode::BAD_GATEWAY,
         AgentError::NoAnswer { .. } | AgentError::NotDone { .. } => StatusCode::GATEWAY_TIMEOUT,
         AgentError::UnsupportedByBackend { .. } => StatusCode::NOT_IMPLEMENTED,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn cluster_status(error: &ClusterError) -> StatusCode {
     match error {
         ClusterError::AlreadyInitialized { .. }
@@ -460,6 +471,7 @@ fn cluster_status(error: &ClusterError) -> StatusCode {
         ClusterError::NoVoters => StatusCode::BAD_REQUEST,
         ClusterError::Unreachable { .. } => StatusCode::BAD_GATEWAY,
         ClusterError::Kv(error) => kv_status(error),
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 

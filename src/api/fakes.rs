@@ -122,12 +122,10 @@ impl KeyValueStore for FakeStore {
         Box::pin(async move {
             self.begin().await;
             match &self.reads {
-                Reads::Find(kv) => Ok(ReadReply {
-                    revision: Revision(7),
-                    range: RangeResponse { kvs: vec![kv.clone()], ..RangeResponse::default() },
-                    staleness: None,
-                    share: Default::default(),
-                }),
+                Reads::Find(kv) => {
+                    let range = RangeResponse { kvs: vec![kv.clone()], ..RangeResponse::default() };
+                    Ok(ReadReply::new(Revision(7), range, None, Default::default()))
+                }
                 Reads::Fail(error) => Err(error.clone()),
             }
         })

@@ -34,7 +34,7 @@ impl KeyValueStore for FreshStore {
     fn read(&self, request: RangeRequest) -> BoxFuture<'_, Result<ReadReply, KvError>> {
         Box::pin(async move {
             let (revision, range) = fuzz::read(&request)?;
-            Ok(ReadReply { revision, range, staleness: None, share: Default::default() })
+            Ok(ReadReply::new(revision, range, None, Default::default()))
         })
     }
 

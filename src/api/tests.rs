@@ -526,7 +526,10 @@ async fn a_transfer_through_an_agent_fails_if_a_third_node_wins() {
     let agents = Arc::new(FakeAgents::default());
     let router = router(ApiState { agents: agents.clone(), ..state(FakeStore::default()) });
     for (body, status) in [(r#"{"to":1}"#, 409), (r#"{"to":3}"#, 200), ("{}", 200)] {
-        let election = aspen_model::Election { node_id: NodeId(2), leader: Some(NodeId(3)), term: 2 };
+        let mut election = aspen_model::Election::default();
+        election.node_id = NodeId(2);
+        election.leader = Some(NodeId(3));
+        election.term = 2;
         *agents.0.lock().unwrap() = Some(Ok(AgentReply::TransferLeader(election)));
         assert_eq!(answer(&router, post("/nodes/2/transfer-leader", body)).await.0, status, "{body}");
     }
@@ -556,7 +559,9 @@ async fn nodes_are_asked_through_their_agents_or_the_reason_is_told() {
         *agents.0.lock().unwrap() = Some(Err(error));
         assert_eq!(refusal(&router, snapshot()).await, (status, code));
     }
-    let made = SnapshotMade { node_id, snapshot_index: Some(9) };
+    let mut made = SnapshotMade::default();
+    made.node_id = node_id;
+    made.snapshot_index = Some(9);
     *agents.0.lock().unwrap() = Some(Ok(AgentReply::Snapshot(made)));
     assert_eq!(answer(&router, snapshot()).await, (200, json!({"node_id": 2, "snapshot_index": 9})));
     // Another version's agent may answer with anything.

@@ -108,7 +108,7 @@ pub(super) async fn audit(
     if !log.is_current {
         terminal.note("the node has no quorum, so the newest records may be missing");
     }
-    let row = |AuditRecordForm { at_ms, node_id, user, action, detail, outcome }| {
+    let row = |AuditRecordForm { at_ms, node_id, user, action, detail, outcome, .. }| {
         vec![time_of(at_ms), node_id.to_string(), user, action, detail, outcome]
     };
     terminal

@@ -3,8 +3,8 @@
 
 use aspen_client::KvClient;
 use aspen_client::printable;
+use aspen_model::Role;
 use aspen_model::status::{Diagnosis, Finding, Loss, MemberCheck};
-use aspen_model::{Role, Severity};
 
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
@@ -32,11 +32,7 @@ fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> R
     terminal.highlighted("", (style, &printable::message(summary)), "")?;
     print_backups(terminal, diagnosis.backups)?;
     for Finding { severity, message, action, .. } in findings {
-        let severity = match severity {
-            Severity::Critical => "critical",
-            Severity::Warning => "warning",
-            Severity::Note => "note",
-        };
+        let severity = severity.as_str();
         terminal.line("")?;
         terminal.line(&printable::message(&format!("{severity}: {message}")))?;
         terminal.line(&printable::message(&format!("  {}", reach.complete_report(action))))?;

@@ -102,11 +102,7 @@ fn unreachable_row(view: &MemberView, role: String, path: String) -> Vec<String>
 /// Formats the network path from the queried node to a peer as a table cell: "direct" or "relay", and the
 /// round-trip time.
 pub(super) fn path_cell(path: &PeerPath) -> String {
-    let kind = match path.path_type {
-        Some(PathType::Direct) => "direct",
-        Some(PathType::Relay) => "relay",
-        None => return NONE.to_owned(),
-    };
+    let Some(kind) = path.path_type.map(PathType::as_str) else { return NONE.to_owned() };
     match path.rtt_us {
         Some(us) => format!("{kind}, {}.{} ms", us / 1_000, us % 1_000 / 100),
         None => kind.to_owned(),
@@ -165,7 +161,7 @@ pub(super) async fn node(
 }
 
 fn elected(election: &Election) -> String {
-    let Election { node_id, leader, term } = election;
+    let Election { node_id, leader, term, .. } = election;
     match leader {
         Some(leader) if leader == node_id => format!("node {node_id} is the leader in term {term}"),
         Some(leader) => {

@@ -1,7 +1,7 @@
 //! `aspen peer`: lists, adds and removes the peers that the queried node knows, with their addresses.
 
 use aspen_client::{KvClient, printable};
-use aspen_model::json::{Connection, KnownPeer};
+use aspen_model::json::KnownPeer;
 
 use crate::args::PeerCommand;
 use crate::error::{CliError, Exit};
@@ -26,11 +26,7 @@ pub(super) async fn peer(
 }
 
 fn row(peer: &KnownPeer) -> Vec<String> {
-    let connection = match peer.connection {
-        Connection::Connected => "connected",
-        Connection::Connecting => "connecting",
-        Connection::None => "none",
-    };
+    let connection = peer.connection.as_str();
     let addresses = peer
         .addresses
         .iter()

@@ -28,7 +28,7 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
     let (Some(upgrade), Some(current)) = (status.upgrade.as_deref(), status.cluster_version) else {
         return Vec::new();
     };
-    let PendingUpgrade { version, rollback_until_ms, held_by, waiting } = upgrade;
+    let PendingUpgrade { version, rollback_until_ms, held_by, waiting, .. } = upgrade;
     let until = match rollback_until_ms {
         Some(until_ms) => format!("until {}, or until `aspen upgrade finalize`", time_of(*until_ms)),
         None => "while a member holds the version back".to_owned(),

@@ -29,7 +29,10 @@ pub(crate) async fn snapshot(agent: &Agent, timeout: Duration) -> Result<Snapsho
         Ok::<_, AgentError>(made)
     };
     let made = tokio::time::timeout(timeout, making).await.map_err(|_| not_done(node_id, WHAT, timeout))?;
-    Ok(SnapshotMade { node_id, snapshot_index: made? })
+    let mut snapshot = SnapshotMade::default();
+    snapshot.node_id = node_id;
+    snapshot.snapshot_index = made?;
+    Ok(snapshot)
 }
 
 /// Defragments the node's database by copying it into a new file without free pages. Returns the file sizes
@@ -44,11 +47,13 @@ pub(crate) async fn compact_files(agent: &Agent, timeout: Duration) -> Result<Fi
         tokio::time::timeout(timeout, defragmenting).await.map_err(|_| not_done(node_id, WHAT, timeout))?;
     let defragmented = defragmented.map_err(|panic| failed(node_id, WHAT, panic))?;
     match defragmented.map_err(|error| failed(node_id, WHAT, error))? {
-        Some(defragmented) => Ok(FilesCompacted {
-            node_id,
-            before_bytes: defragmented.before_bytes,
-            after_bytes: defragmented.after_bytes,
-        }),
+        Some(defragmented) => {
+            let mut compacted = FilesCompacted::default();
+            compacted.node_id = node_id;
+            compacted.before_bytes = defragmented.before_bytes;
+            compacted.after_bytes = defragmented.after_bytes;
+            Ok(compacted)
+        }
         None => Err(failed(node_id, WHAT, "its state is in memory and has no file")),
     }
 }
@@ -86,8 +91,9 @@ pub(crate) async fn transfer_leader(
     let transferred = tokio::time::timeout(timeout, agent.service.transfer.transfer(to)).await;
     match transferred.map_err(|_| not_done(node_id, WHAT, timeout))? {
         Ok(leader) => {
-            let outcome = outcome(node_id, &observe::metrics(&agent.raft));
-            Ok(Election { leader: Some(leader), ..outcome })
+            let mut outcome = outcome(node_id, &observe::metrics(&agent.raft));
+            outcome.leader = Some(leader);
+            Ok(outcome)
         }
         Err(ClusterError::UnknownNode { node_id: to }) => Err(AgentError::NotAVoter { node_id, to }),
         Err(ClusterError::NotHandedOver { node_id, reason }) => {
@@ -107,11 +113,19 @@ pub(crate) fn set_log_filter(agent: &Agent, filter: Option<&str>) -> Result<LogF
         FilterRefusal::Unchangeable(reason) => failed(node_id, "a change of the log filter", reason),
     };
     let (filter, before) = agent.host.set_log_filter(filter).map_err(refused)?;
-    Ok(LogFilterSet { node_id, filter, before })
+    let mut set = LogFilterSet::default();
+    set.node_id = node_id;
+    set.filter = filter;
+    set.before = before;
+    Ok(set)
 }
 
 fn outcome(node_id: NodeId, metrics: &Metrics) -> Election {
-    Election { node_id, leader: metrics.current_leader, term: metrics.current_term }
+    let mut election = Election::default();
+    election.node_id = node_id;
+    election.leader = metrics.current_leader;
+    election.term = metrics.current_term;
+    election
 }
 
 fn failed(node_id: NodeId, what: &str, reason: impl std::fmt::Display) -> AgentError {

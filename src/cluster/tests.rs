@@ -51,7 +51,10 @@ impl Stub {
 }
 
 fn elected() -> AgentReply {
-    AgentReply::Elect(Election { node_id: NodeId(9), leader: None, term: 1 })
+    let mut election = Election::default();
+    election.node_id = NodeId(9);
+    election.term = 1;
+    AgentReply::Elect(election)
 }
 
 impl ControlHandler for Stub {

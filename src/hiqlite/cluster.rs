@@ -11,7 +11,7 @@ use aspen_model::json::FinalizedForm;
 use aspen_model::status::Explanation;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, KvError, MembershipChange, MembershipChanged, NodeId, NodeState,
-    OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
+    OutstandingTicket, Peer, Role, SecretHash, TicketId, limits,
 };
 use aspen_raft::backend::ClusterController;
 use futures::future::{BoxFuture, join_all};

@@ -134,7 +134,7 @@ impl HiqliteStore {
                 false => unsupported("reads at an older revision (it keeps no history)"),
             });
         }
-        Ok(ReadReply { revision: seen.revision, range, staleness, share: Default::default() })
+        Ok(ReadReply::new(seen.revision, range, staleness, Default::default()))
     }
 }
 

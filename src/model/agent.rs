@@ -55,11 +55,22 @@ pub enum RestartTurn {
 /// Whether the network path from one node to another is direct or relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum PathType {
     /// Packets go straight to the other node.
     Direct,
     /// Packets go through a relay.
     Relay,
+}
+
+impl PathType {
+    /// The type as a word, the same as in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Direct => "direct",
+            Self::Relay => "relay",
+        }
+    }
 }
 
 /// The network path from one node to another.
@@ -80,7 +91,8 @@ pub struct PeerPath {
 }
 
 /// A snapshot was made.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SnapshotMade {
     /// The node that made the snapshot.
     pub node_id: NodeId,
@@ -89,7 +101,8 @@ pub struct SnapshotMade {
 }
 
 /// The result of defragmenting a node's database file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct FilesCompacted {
     /// The node whose state file was defragmented.
     pub node_id: NodeId,
@@ -100,7 +113,8 @@ pub struct FilesCompacted {
 }
 
 /// The leader after an election or a leadership transfer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Election {
     /// The node that was asked to campaign, or to transfer its leadership.
     pub node_id: NodeId,
@@ -111,7 +125,8 @@ pub struct Election {
 }
 
 /// The result of changing a node's log filter.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LogFilterSet {
     /// The node whose log filter was changed.
     pub node_id: NodeId,
@@ -124,6 +139,7 @@ pub struct LogFilterSet {
 /// Why a request to one particular node (an `AgentRequest`) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum AgentError {
     /// The node is not a member of the cluster.
     #[error("node {node_id} is not a member of the cluster")]

@@ -8,6 +8,7 @@ use crate::code;
 /// Why a request failed authentication or authorization, or why a change to users, roles or clients was
 /// refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum AuthError {
     /// A user tried to log in while authentication is disabled.
     #[error("authentication is not enabled")]

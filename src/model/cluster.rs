@@ -23,6 +23,7 @@ pub struct Peer {
 /// A member's role in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Role {
     /// Voter that leads.
     Leader,
@@ -49,6 +50,7 @@ impl fmt::Display for Role {
 /// Whether a node is serving, or why it is not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum NodeState {
     /// The node belongs to no cluster yet. It waits for `init`, or for a leader to add it.
     #[default]
@@ -88,6 +90,7 @@ impl NodeState {
 /// The health of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum DiskState {
     /// The disk has enough space and is fast enough.
     Well,
@@ -134,6 +137,20 @@ pub struct DiskStatus {
     pub reserve_bytes: Option<u64>,
     /// How long the current disk sync has been running, in milliseconds; 0 if no sync is in progress.
     pub sync_ms: u64,
+}
+
+impl DiskStatus {
+    /// Ranks a disk by what it refuses: 0 for nothing, 1 for writes that add data, and 2 for deletes too.
+    #[doc(hidden)]
+    pub fn fullness(&self) -> u8 {
+        match self.state {
+            DiskState::Well | DiskState::Slow => 0,
+            DiskState::Full => 1,
+            DiskState::Exhausted => 2,
+            // A stalled disk has the state `Stalled` even if it is also full, so its free space decides.
+            DiskState::Stalled => u8::from(self.free_bytes < self.reserve_bytes),
+        }
+    }
 }
 
 /// The addresses on which a node of the backend `hiqlite` listens. Each is a host and a port.

@@ -12,6 +12,7 @@ use crate::error::{are, list};
 
 /// Why an operation on the cluster failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum ClusterError {
     /// `init` was sent to a node that already belongs to a cluster.
     #[error("node {node_id} already belongs to a cluster")]

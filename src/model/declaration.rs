@@ -12,6 +12,7 @@ use super::{NodeId, PublicKey, RollbackTerms};
 /// changes the membership to match these reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Declaration {
     /// The name of the node's machine.
     pub name: String,

@@ -22,6 +22,7 @@ pub struct LeaderHint {
 
 /// Why a read or a write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum KvError {
     /// The key is empty.
     #[error("the key is empty")]

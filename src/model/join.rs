@@ -193,6 +193,7 @@ impl Admission {
 
 /// Why the cluster refuses a node that tries to join.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum JoinRefusal {
     /// The cluster knows no ticket with this secret.
     #[error("unknown ticket: this cluster never issued it, or it expired long ago")]

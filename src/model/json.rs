@@ -78,6 +78,7 @@ pub enum Encoding {
 
 /// Why a JSON body is invalid, or why a request or reply cannot be written as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum FormError {
     /// A string is not valid base64.
     #[error("{field} is not valid base64: {reason}")]

@@ -197,6 +197,7 @@ pub struct Staleness {
 
 /// The answer to a [`RangeRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ReadReply {
     /// The newest revision in the state that was read (not the revision that was asked for).
     pub revision: Revision,
@@ -207,6 +208,18 @@ pub struct ReadReply {
     /// The memory that the node has reserved for this reply.
     #[serde(skip)]
     pub share: ReplyShare,
+}
+
+impl ReadReply {
+    /// A reply with these parts.
+    pub fn new(
+        revision: Revision,
+        range: RangeResponse,
+        staleness: Option<Staleness>,
+        share: ReplyShare,
+    ) -> Self {
+        Self { revision, range, staleness, share }
+    }
 }
 
 /// A reservation of memory for a reply, which is released when the last clone is dropped. It is not part of

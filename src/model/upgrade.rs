@@ -11,6 +11,7 @@ use super::{ClusterVersion, NodeId};
 /// An upgrade of the cluster version that has not happened yet: at least one member supports a newer version
 /// than the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PendingUpgrade {
     /// The newer cluster version.
     pub version: ClusterVersion,
@@ -22,6 +23,13 @@ pub struct PendingUpgrade {
     pub held_by: Vec<String>,
     /// The features that stay unavailable until the cluster reaches `version`.
     pub waiting: Vec<String>,
+}
+
+impl PendingUpgrade {
+    /// An upgrade to `version` that has no time yet, and that nothing holds back or waits for.
+    pub fn new(version: ClusterVersion) -> Self {
+        Self { version, rollback_until_ms: None, held_by: Vec::new(), waiting: Vec::new() }
+    }
 }
 
 /// A node's settings and timer that determine when the cluster version may be raised.

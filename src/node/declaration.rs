@@ -4,7 +4,7 @@
 mod initial_cluster;
 
 use aspen_access::cluster_secret::ClusterSecrets;
-use aspen_model::{ClusterVersion, Declaration, Listed, Peer, PublicKey, RollbackTerms};
+use aspen_model::{ClusterVersion, Listed, Peer, PublicKey, RollbackTerms};
 use aspen_service::replica::Replica;
 use aspen_store::metadata::Metadata;
 
@@ -79,24 +79,21 @@ impl MemberSettings {
         let list = self.list(metadata);
         let name = self.name(&list, metadata.public_key());
         replica.declarations.change(|own| {
-            *own = Declaration {
-                name,
-                list: config.declares_members().then_some(list),
-                secret_check: self.secrets.as_ref().map(ClusterSecrets::check),
-                forbids_healing: config.healing == Healing::Off,
-                healing_backoff_s: config.healing_backoff_s,
-                lost: std::mem::take(&mut own.lost),
-                // If this node's settings declare users, report that fact immediately, even before the node
-                // has compared them with the cluster's users. Until other nodes learn that this node declares
-                // users, they could overwrite those users' passwords.
-                users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
-                rollback: Some(RollbackTerms {
-                    window_s: config.rollback_window_s,
-                    version_max: config.cluster_version_max.map(ClusterVersion),
-                    starts: metadata.starts(),
-                    timer: own.rollback.take().map_or_else(|| metadata.window_timer(), |terms| terms.timer),
-                }),
-            };
+            own.name = name;
+            own.list = config.declares_members().then_some(list);
+            own.secret_check = self.secrets.as_ref().map(ClusterSecrets::check);
+            own.forbids_healing = config.healing == Healing::Off;
+            own.healing_backoff_s = config.healing_backoff_s;
+            // If this node's settings declare users, report that fact immediately, even before the node
+            // has compared them with the cluster's users. Until other nodes learn that this node declares
+            // users, they could overwrite those users' passwords.
+            own.users = own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default));
+            own.rollback = Some(RollbackTerms {
+                window_s: config.rollback_window_s,
+                version_max: config.cluster_version_max.map(ClusterVersion),
+                starts: metadata.starts(),
+                timer: own.rollback.take().map_or_else(|| metadata.window_timer(), |terms| terms.timer),
+            });
         });
     }
 

@@ -399,7 +399,7 @@ impl KeyValueStore for KvService {
             let age_ms =
                 |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
             let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
-            Ok(ReadReply { revision, range, staleness, share })
+            Ok(ReadReply::new(revision, range, staleness, share))
         })
     }
 

@@ -167,13 +167,12 @@ impl Upgrade {
         let healing = self.healing.iter().map(|node| {
             format!("the machine of node {node} is healing, and may have a pin. It is awaited for up to a day, except by `aspen upgrade finalize`")
         });
-        Some(PendingUpgrade {
-            version,
-            rollback_until_ms: (is_counting && (left_ms > 0 || self.due().is_some()))
-                .then(|| now_ms.saturating_add(left_ms)),
-            held_by: self.blocking_reasons().into_iter().chain(healing).collect(),
-            waiting: waiting.map(|(_, feature)| (*feature).to_owned()).collect(),
-        })
+        let mut pending = PendingUpgrade::new(version);
+        pending.rollback_until_ms =
+            (is_counting && (left_ms > 0 || self.due().is_some())).then(|| now_ms.saturating_add(left_ms));
+        pending.held_by = self.blocking_reasons().into_iter().chain(healing).collect();
+        pending.waiting = waiting.map(|(_, feature)| (*feature).to_owned()).collect();
+        Some(pending)
     }
 
     /// Whether the cluster is new, so that its version may rise without waiting for the downgrade window. A

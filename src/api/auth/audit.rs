@@ -89,7 +89,7 @@ pub(crate) fn describe(change: &Change) -> (&'static str, String) {
             ("role revoke-permission", format!("{}: {}", revoke.role, keys(&revoke.key, &revoke.range_end)))
         }
         Change::AddClient(client) => {
-            let ClientForm { name, rights, public_key, ticket_expires_at_ms } = client.into();
+            let ClientForm { name, rights, public_key, ticket_expires_at_ms, .. } = client.into();
             let credential = match (public_key, ticket_expires_at_ms) {
                 (Some(key), _) => format!("key {}", key.short()),
                 (None, Some(_)) => "a ticket".to_owned(),

@@ -33,6 +33,8 @@ pub(crate) async fn list(
     let caught_up =
         tokio::time::timeout(Duration::from_millis(QUORUM_WAIT_MS), service.state.catch_up()).await;
     let records = service.audit.newest(query.limit.unwrap_or(RECORDS_DEFAULT_COUNT)).await?;
-    let records = records.into_iter().map(Into::into).collect();
-    Ok(Json(AuditForm { records, is_current: matches!(caught_up, Ok(Ok(()))) }))
+    let mut form = AuditForm::default();
+    form.records = records.into_iter().map(Into::into).collect();
+    form.is_current = matches!(caught_up, Ok(Ok(())));
+    Ok(Json(form))
 }

@@ -26,13 +26,14 @@ pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
 /// `serializable=true`, which etcd's liveness probes send, a node also passes while it has no leader, catches
 /// up, or is in a separate cluster, because a restart would not help.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
-    let form = HealthForm::from(&shared.api.cluster.status());
-    let healthy = shared.api.is_healthy(form.state);
+    let mut form = HealthForm::from(&shared.api.cluster.status());
+    form.healthy = shared.api.is_healthy(form.state);
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
-    let passes = healthy
+    let passes = form.healthy
         || (is_local
             && matches!(form.state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering));
-    (serving(passes), Json(HealthForm { healthy, health: passes.to_string(), ..form }))
+    form.health = passes.to_string();
+    (serving(passes), Json(form))
 }
 
 /// Serves `/livez`, which succeeds as long as the process runs. With the query parameter `verbose` or

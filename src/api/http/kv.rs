@@ -156,7 +156,7 @@ async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadRepl
     if requested < compacted {
         return Err(KvError::Compacted { requested, compacted });
     }
-    Ok(ReadReply { range: RangeResponse::default(), ..newest })
+    Ok(ReadReply::new(newest.revision, RangeResponse::default(), newest.staleness, newest.share))
 }
 
 pub(super) fn page<F: Serialize>(form: &F, share: ReplyShare) -> Response {

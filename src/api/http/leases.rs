@@ -68,12 +68,12 @@ pub(crate) async fn show(
         shared.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
     }
     let keys = keys_in(&lease.encoded_keys).map(|key| encoding.encode(key, &"keys"));
-    Ok(Json(LeaseLeftForm {
-        lease: id.cast_unsigned(),
-        ttl_s: lease.time.ttl.as_secs(),
-        left_s: lease.time.left.as_secs(),
-        keys: keys.collect::<Result<_, _>>()?,
-    }))
+    let mut form = LeaseLeftForm::default();
+    form.lease = id.cast_unsigned();
+    form.ttl_s = lease.time.ttl.as_secs();
+    form.left_s = lease.time.left.as_secs();
+    form.keys = keys.collect::<Result<_, _>>()?;
+    Ok(Json(form))
 }
 
 pub(crate) async fn renew(

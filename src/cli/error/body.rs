@@ -34,7 +34,7 @@ impl CliError {
     /// Returns the error in the format of the HTTP API's errors.
     pub(crate) fn body(&self) -> ErrorBody {
         let caused_by =
-            |source: &Self, action| ErrorBody { message: self.to_string(), action, ..source.body() };
+            |source: &Self, action: String| source.body().with_message(self.to_string()).with_action(action);
         let (code, action) = match self {
             Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {
                 let mut body = ErrorBody::clone(error);
@@ -92,7 +92,7 @@ impl CliError {
             Self::Unsaved { path, source } => {
                 let mut cause = source.body();
                 cause.details.insert("file".to_owned(), path.display().to_string().into());
-                return ErrorBody { message: self.to_string(), ..cause };
+                return cause.with_message(self.to_string());
             }
             Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
             Self::LockHeld { action, .. } => ("lock_held", *action),
@@ -148,7 +148,7 @@ impl CliError {
                 ("too_many_addresses", "pass only the address of the first member with --addr")
             }
             Self::NoNodeToInit(source) => {
-                return ErrorBody { action: INIT_ACTION.to_owned(), ..source.body() };
+                return source.body().with_action(INIT_ACTION);
             }
             Self::NewIdToInit => (
                 "cluster_id_to_init",
@@ -242,7 +242,7 @@ impl CliError {
                 let revision = revision.filter(|_| *command == "restore");
                 action
                     .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));
-                return ErrorBody { message: self.to_string(), action, ..cause };
+                return cause.with_message(self.to_string()).with_action(action);
             }
             Self::WritesInterrupted => {
                 (code::OUTCOME_UNKNOWN, "add --dry-run to see which keys still differ")
@@ -254,7 +254,7 @@ impl CliError {
                 let mut cause = source.body();
                 cause.details.insert("applied".to_owned(), true.into());
                 let action = APPLIED_ACTION.to_owned();
-                return ErrorBody { message: self.to_string(), action, ..cause };
+                return cause.with_message(self.to_string()).with_action(action);
             }
             Self::LeaseGone { source, .. } => {
                 let action = "if the ID is correct, nothing is left to do: its keys are deleted".to_owned();

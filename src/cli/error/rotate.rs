@@ -38,8 +38,9 @@ pub(crate) enum RotateError {
 
 impl RotateError {
     pub(crate) fn body(&self) -> ErrorBody {
-        let caused_by =
-            |source: &CliError, action| ErrorBody { message: self.to_string(), action, ..source.body() };
+        let caused_by = |source: &CliError, action: String| {
+            source.body().with_message(self.to_string()).with_action(action)
+        };
         let (code, action) = match self {
             Self::NoFile { .. } => {
                 ("bad_input", "check the name, and pass the directory for the new token with --out")

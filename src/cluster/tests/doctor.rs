@@ -1,9 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::status::{Diagnosis, Finding, MemberView};
-use aspen_model::{
-    Declaration, DiskState, Listed, Member, NodeId, NodeState, PathType, PublicKey, Role, Severity,
-};
+use aspen_model::{DiskState, Listed, Member, NodeId, NodeState, PathType, PublicKey, Role, Severity};
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_service::doctor::{Occupant, Quorum, Setup, diagnose};
 
@@ -73,7 +71,7 @@ impl Cluster {
         let listed = |id: &u8| Listed { public_key: Some(PublicKey([*id; 32])), ..Listed::default() };
         for (view, list) in self.views.iter_mut().zip(lists) {
             let list = Some(list.iter().map(listed).collect());
-            vitals(view).declaration = Some(Declaration { list, ..Declaration::default() });
+            vitals(view).declaration.get_or_insert_default().list = list;
         }
         self
     }

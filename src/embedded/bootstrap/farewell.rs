@@ -16,13 +16,8 @@ const BUFFER_BYTES: usize = 8 * 1024;
 
 /// Opens a connection that refuses one request, and names `reason`.
 pub(super) fn connect(reason: &Error) -> DuplexStream {
-    let error = ErrorBody {
-        code: CODE.to_owned(),
-        message: format!("the embedded node has ended: {reason}"),
-        action: "start a node again, and use the client of its new handle".to_owned(),
-        leader: None,
-        details: serde_json::Map::new(),
-    };
+    let action = "start a node again, and use the client of its new handle";
+    let error = ErrorBody::new(CODE, format!("the embedded node has ended: {reason}"), action);
     let body = serde_json::to_string(&ErrorForm { error }).expect("an error is JSON");
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(refuse(far, body));

@@ -1,7 +1,7 @@
 //! How an embedded node stands, for the program's own probes.
 
+use aspen_model::NodeState;
 use aspen_model::json::HealthForm;
-use aspen_model::{NodeId, NodeState, Role};
 use aspen_node::Stage;
 
 use super::handle::BootstrapHandle;
@@ -118,20 +118,12 @@ impl Life {
             Stage::Up(_) => return None,
         };
         let Standing { kind, reason, .. } = self.standing();
-        (kind != StandingKind::Ended).then(|| HealthForm {
-            healthy: false,
-            health: false.to_string(),
-            state,
-            detail: reason,
-            node_id: NodeId(0),
-            cluster_id: None,
-            role: Role::Learner,
-            leader: None,
-            term: 0,
-            revision: 0,
-            voters: 0,
-            learners: 0,
-            disk: None,
+        (kind != StandingKind::Ended).then(|| {
+            let mut health = HealthForm::default();
+            health.health = false.to_string();
+            health.state = state;
+            health.detail = reason;
+            health
         })
     }
 }

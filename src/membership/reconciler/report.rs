@@ -2,7 +2,7 @@
 //! index and disk status.
 
 use aspen_model::status::MemberReport;
-use aspen_model::{Declaration, DiskState, DiskStatus};
+use aspen_model::{Declaration, DiskStatus};
 
 /// The finding code that a member reports when it refuses entries or a snapshot for lack of disk space. The
 /// leader matches on this code, so it must stay stable.
@@ -48,17 +48,6 @@ impl Condition {
     /// that it would refuse writes that the leader's disk accepts. The comparison with the leader lets a
     /// cluster replace members even if all its disks are full.
     pub fn lacks_space(&self, leader: &DiskStatus) -> bool {
-        self.refuses_data || self.disk.is_some_and(|disk| fullness(&disk) > fullness(leader))
-    }
-}
-
-/// Ranks a disk by what it refuses: 0 for nothing, 1 for writes that add data, and 2 for deletes too.
-fn fullness(disk: &DiskStatus) -> u8 {
-    match disk.state {
-        DiskState::Well | DiskState::Slow => 0,
-        DiskState::Full => 1,
-        DiskState::Exhausted => 2,
-        // A stalled disk has the state `Stalled` even if it is also full, so its free space decides.
-        DiskState::Stalled => u8::from(disk.free_bytes < disk.reserve_bytes),
+        self.refuses_data || self.disk.is_some_and(|disk| disk.fullness() > leader.fullness())
     }
 }

@@ -23,6 +23,8 @@ fn id(n: u8) -> NodeId {
 /// Steady members, of which the first `voters` vote and the others want to. Each was restarted since it
 /// joined.
 fn cluster(voters: u8, members: u8) -> View {
+    let mut declaration = Declaration::default();
+    declaration.healing_backoff_s = 30;
     let seen = |n| Seen {
         id: id(n),
         info: NodeInfo { public_key: key(n), ..NodeInfo::default() },
@@ -39,7 +41,7 @@ fn cluster(voters: u8, members: u8) -> View {
             since_ms: 0,
         }),
         boot: Some(1),
-        declaration: Some(Declaration { healing_backoff_s: 30, ..Declaration::default() }),
+        declaration: Some(declaration.clone()),
         machine: Machine { node_id: id(n), ..Machine::default() },
     };
     let (voters, members) =

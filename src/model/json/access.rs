@@ -125,7 +125,8 @@ impl fmt::Debug for RotateTokenForm {
 }
 
 /// One client in the reply to `GET /clients`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ClientForm {
     pub name: String,
     pub rights: RightsForm,
@@ -156,7 +157,8 @@ pub struct ClientsForm {
 }
 
 /// The reply to `GET /audit`, which lists the newest records of the audit log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct AuditForm {
     /// The records, oldest first.
     pub records: Vec<AuditRecordForm>,
@@ -167,6 +169,7 @@ pub struct AuditForm {
 
 /// One operation in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct AuditRecordForm {
     pub at_ms: u64,
     pub node_id: NodeId,

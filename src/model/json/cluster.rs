@@ -21,7 +21,8 @@ pub const OTHER_CLUSTER: &str = "other_cluster";
 pub const OTHER_CLUSTER_ACTION: &str = "use the addresses of the intended cluster: a node that lost its data directory may have bootstrapped a new, empty cluster at its old address. If this is the intended cluster, for example after `aspen-node recover`, specify its ID or restart the client";
 
 /// The reply to `GET /health`: whether the answering node serves requests, and its view of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct HealthForm {
     /// Whether the node accepts reads and writes.
     pub healthy: bool,
@@ -195,6 +196,7 @@ pub struct NewTicket {
 /// How a node is connected to a peer right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Connection {
     /// A connection is open.
     Connected,
@@ -202,6 +204,17 @@ pub enum Connection {
     Connecting,
     /// There is no connection.
     None,
+}
+
+impl Connection {
+    /// The state as a word, the same as in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Connected => "connected",
+            Self::Connecting => "connecting",
+            Self::None => "none",
+        }
+    }
 }
 
 /// A peer that the answering node knows of, as `GET /peers` lists it.

@@ -14,6 +14,7 @@ pub struct ErrorForm {
 
 /// The description of an error in a reply, with a code for programs and a message for people.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ErrorBody {
     /// A stable name for the kind of error, which programs can match on.
     pub code: String,
@@ -39,6 +40,18 @@ impl ErrorBody {
             leader: None,
             details: Map::new(),
         }
+    }
+
+    /// Replaces the message.
+    #[must_use]
+    pub fn with_message(self, message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..self }
+    }
+
+    /// Replaces the advice.
+    #[must_use]
+    pub fn with_action(self, action: impl Into<String>) -> Self {
+        Self { action: action.into(), ..self }
     }
 
     /// Returns the detail with this name, if it is an unsigned integer.

@@ -26,7 +26,8 @@ pub struct LeaseForm {
 }
 
 /// A lease with its remaining time and its keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LeaseLeftForm {
     /// The lease's ID.
     pub lease: u64,

@@ -79,6 +79,7 @@ pub struct RangeForm {
 
 /// A key with its value, revisions, version and lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct KeyValueForm {
     /// The key.
     pub key: String,

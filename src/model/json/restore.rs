@@ -38,6 +38,7 @@ pub struct ChainProgressForm {
 /// The reply to `GET /backup/catalog`. The catalog is what a backup holds besides keys: the leases, users,
 /// roles and clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct CatalogForm {
     /// The CRC32C of the encoded catalog. A client that sends it in a later request gets the catalog only if
     /// it has changed.
@@ -116,6 +117,7 @@ pub struct RestoreMirrorForm {
 
 /// The reply to one step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RestoreReplyForm {
     /// The fields that the reply to every write has.
     #[serde(flatten)]
@@ -129,6 +131,7 @@ pub struct RestoreReplyForm {
 /// The outcome of a restore step: whether revision numbers were kept, and which users, roles and clients were
 /// added or skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RestoreReportForm {
     /// Whether the restored keys kept the revision numbers that they had in the source store. If so, new
     /// revisions continue from those numbers.

@@ -34,6 +34,7 @@ pub struct WriteReplyForm {
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum OpResultForm {
     /// The key was set.
     Put {},

@@ -72,6 +72,7 @@ pub struct MemberCheck {
 /// How urgent a finding is, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Severity {
     /// The cluster cannot serve, or its data is in doubt.
     Critical,
@@ -79,6 +80,17 @@ pub enum Severity {
     Warning,
     /// The finding does not affect which failures the cluster survives.
     Note,
+}
+
+impl Severity {
+    /// The severity as a word, the same as in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        }
+    }
 }
 
 /// A problem and its remedy.

@@ -221,6 +221,7 @@ fn is_refusing(status: &DiskStatus) -> bool {
     matches!(status.state, DiskState::Full | DiskState::Exhausted)
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
     let (free, reserve) =
         (ByteSize(status.free_bytes.unwrap_or(0)), ByteSize(status.reserve_bytes.unwrap_or(0)));
@@ -246,6 +247,7 @@ fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskS
         DiskState::Exhausted => tracing::error!(
             "{medium} exhausted on node {own}: {free} free of a reserve of {reserve}. Free some space: the node accepts neither deletes nor log entries from the leader"
         ),
+        _ => {}
     }
 }
 

@@ -1,7 +1,7 @@
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
-use aspen_model::{ClusterVersion, Declaration};
+use aspen_model::ClusterVersion;
 use futures::FutureExt;
 use tokio::time::advance;
 
@@ -32,8 +32,8 @@ fn answer(reports: &Reports, call: Call, name: &str) {
     let rollback =
         Some(RollbackTerms { version_max: Some(ClusterVersion::THIRD), ..RollbackTerms::default() });
     let mut report = MemberReport::default();
-    report.vitals.declaration =
-        Some(Declaration { name: name.to_owned(), rollback, ..Declaration::default() });
+    let declaration = report.vitals.declaration.get_or_insert_default();
+    (declaration.name, declaration.rollback) = (name.to_owned(), rollback);
     let view = MemberView::with_report(call.node_id, report);
     reports.note(call, (view, None));
 }

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use aspen_membership::application::Application;
 use aspen_membership::entry::{Settings, Ticket};
 use aspen_membership::known::{KnownNodes, Origin, PeerList};
-use aspen_model::{
-    ClusterVersion, Declaration, Founders, Listed, NodeId, Peer, PublicKey, RollbackTerms, SecretHash,
-};
+use aspen_model::{ClusterVersion, Founders, Listed, NodeId, Peer, PublicKey, RollbackTerms, SecretHash};
 use aspen_service::replica::Replica;
 use aspen_store::metadata::Metadata;
 use tokio::sync::watch;
@@ -88,14 +86,12 @@ impl Host {
         replica.declarations.change(|own| {
             let timer = own.rollback.take().map_or_else(|| metadata.window_timer(), |terms| terms.timer);
             let (version_max, starts) = (config.version_max, metadata.starts());
-            *own = Declaration {
-                name: listed_name.unwrap_or(config.name),
-                list: (!list.is_empty()).then_some(list),
-                healing_backoff_s: config.healing_backoff_s,
-                forbids_healing: config.forbids_healing,
-                rollback: Some(RollbackTerms { window_s: 0, version_max, starts, timer }),
-                ..Declaration::default()
-            };
+            *own = Default::default();
+            own.name = listed_name.unwrap_or(config.name);
+            own.list = (!list.is_empty()).then_some(list);
+            own.healing_backoff_s = config.healing_backoff_s;
+            own.forbids_healing = config.forbids_healing;
+            own.rollback = Some(RollbackTerms { window_s: 0, version_max, starts, timer });
         });
     }
 

@@ -10,7 +10,8 @@ use aspen_membership::entry::{Found, JoinError};
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::status::{Finding, MemberReport, MemberView};
 use aspen_model::{
-    ClusterError, ClusterId, Founding, JoinCall, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey, Severity, limits,
+    ClusterError, ClusterId, Founding, JoinCall, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey, Severity,
+    limits,
 };
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::ForwardHandler;

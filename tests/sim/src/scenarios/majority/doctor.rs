@@ -26,14 +26,14 @@ pub(super) fn calls_safe(cluster: &Cluster) -> bool {
 
 fn view(status: ClusterStatus) -> MemberView {
     let path = |node_id| {
-let mut path = PeerPath::default();
-path.node_id = node_id;
-path.path_type = Some(PathType::Direct);
-path
-};
+        let mut path = PeerPath::default();
+        path.node_id = node_id;
+        path.path_type = Some(PathType::Direct);
+        path
+    };
     let (node_id, peers) =
         (status.node_id, status.members.iter().map(|member| path(member.node_id)).collect());
-let mut report = aspen_service::doctor::report_of(status);
-report.peers = peers;
+    let mut report = aspen_service::doctor::report_of(status);
+    report.peers = peers;
     MemberView::with_report(node_id, report)
 }
