@@ -27,8 +27,8 @@
 //!
 //! The node runs on threads of its own. It handles no signal, changes no limit and no setting of the
 //! allocator, tells systemd nothing, and never exits the process. It logs to the global `tracing` subscriber,
-//! if the program has one. It keeps its metrics to itself, and serves them on its client port and on
-//! `metrics_addr`.
+//! if the program has one, so add [`LOG_DIRECTIVES`] to its filter. It keeps its metrics to itself, and
+//! serves them on its client port and on `metrics_addr`.
 //!
 //! # The operator's commands
 //!
@@ -69,6 +69,15 @@ pub use self::handle::BootstrapHandle;
 pub(crate) use self::life::Life;
 pub use self::reload::Reloaded;
 pub use self::standing::{Standing, StandingKind};
+
+/// Directives for the program's `tracing` filter, separated by commas. They pass what an operator should see
+/// of the node, and keep its libraries quiet, as the default filter of `aspen-node` does. Put the program's
+/// own level before them:
+///
+/// ```
+/// let filter = format!("info,{}", aspen_embedded::bootstrap::LOG_DIRECTIVES);
+/// ```
+pub const LOG_DIRECTIVES: &str = aspen_node::logging::EMBEDDED_DIRECTIVES;
 
 // Programs rely on these traits, and a new private field or local variable could remove them.
 const _: () = {

@@ -30,8 +30,7 @@ use self::recent::RecentProblems;
 use self::writer::Writer;
 pub use self::writer::flush;
 
-/// The default log filter. It passes all of Aspen's messages that an operator should see, but only warnings
-/// and errors from libraries. Some noisy libraries are restricted further:
+/// Directives that restrict noisy libraries:
 ///
 /// - openraft warns repeatedly of each lost connection, which the transport has already logged.
 /// - `openraft::raft` logs errors that it also returns, even during an orderly stop.
@@ -39,7 +38,19 @@ pub use self::writer::flush;
 /// - The relay server logs an error for each connection that sends invalid data.
 /// - `ractor_cluster` warns of each session that ends.
 /// - netwatch warns repeatedly if netlink is not permitted.
-pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,rustls=error,hiqlite=error,hiqlite::init=off";
+macro_rules! quiet_libraries {
+    () => {
+        "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,rustls=error"
+    };
+}
+
+/// The default log filter. It passes all of Aspen's messages that an operator should see, but only warnings
+/// and errors from libraries, and less from the noisy ones.
+pub const DEFAULT_FILTER: &str =
+    concat!("warn,aspen=info,aspen_node=info,", quiet_libraries!(), ",hiqlite=error,hiqlite::init=off");
+
+/// The same for the filter of a program that embeds a node, which chooses the global level itself.
+pub const EMBEDDED_DIRECTIVES: &str = concat!("aspen=info,", quiet_libraries!());
 
 /// How logs are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
