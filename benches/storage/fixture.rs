@@ -60,7 +60,7 @@ pub fn put(key: u64) -> Request {
     let name = format!("key-{:016x}", key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let mut value = vec![0; VALUE_BYTES];
     value[..8].copy_from_slice(&key.to_le_bytes());
-    Request::put(Bytes::from(name.into_bytes()), Bytes::from(value))
+    Request::put(name, Bytes::from(value))
 }
 
 /// Appends, and waits until it is on disk.

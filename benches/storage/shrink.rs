@@ -69,7 +69,7 @@ impl Store {
             let page = RangeRequest { keys_only: true, ..KeyRange::all().into() };
             let (_, page) = store.reader.read(&page).unwrap();
             let end = page.kvs.last().map(|kv| kv.key.clone());
-            store.apply(vec![Request::delete(KeyRange::span("", end))]);
+            store.apply(vec![Request::delete(KeyRange::owned_span(Default::default(), end))]);
         }
         store.apply(vec![Request::compact(store.reader.revision())]);
         let steps = 2 * snapshot::KEYS / COMPACT_STEP_MAX_RECORDS as u64 + 1;

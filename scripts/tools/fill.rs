@@ -68,7 +68,7 @@ fn put(number: u64, keys: u64) -> Result<Request, anyhow::Error> {
     let at = u128::from(number) * STRIDE % u128::from(keys);
     let name = format!("{KEY_PREFIX}{at:0width$}", width = KEY_NUMBER_BYTES);
     let value = format!("{number:0VALUE_BYTES$}");
-    Ok(Request::put(Bytes::from(name.into_bytes()), Bytes::from(value.into_bytes())))
+    Ok(Request::put(name, Bytes::from(value.into_bytes())))
 }
 
 struct Store {

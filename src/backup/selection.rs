@@ -35,8 +35,8 @@ impl Selector {
     /// Returns the key or the prefix that must be read to find all selected keys.
     pub fn range(&self) -> KeyRange {
         match self {
-            Self::Key(key) => KeyRange::key(key.clone()),
-            Self::Prefix(prefix) => KeyRange::prefix(prefix.clone()),
+            Self::Key(key) => KeyRange::key(key),
+            Self::Prefix(prefix) => KeyRange::prefix(prefix),
             Self::Pattern(pattern) => {
                 let literal = pattern.iter().take_while(|byte| **byte != b'*').count();
                 KeyRange::prefix(pattern.slice(..literal))

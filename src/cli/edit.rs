@@ -34,7 +34,7 @@ pub(super) async fn run(
     key: OsString,
 ) -> Result<Exit, CliError> {
     let key = bytes(key);
-    let old = client.get(key.clone()).await?.unwrap_or(KeyValue { key, ..KeyValue::default() });
+    let old = client.get(&key).await?.unwrap_or(KeyValue { key, ..KeyValue::default() });
     if old.value.contains(&0) || str::from_utf8(&old.value).is_err() {
         return Err(EditError::Binary { key: readable(&old.key) }.into());
     }
@@ -87,9 +87,8 @@ async fn edit(
     if value.is_empty() {
         return Err(EditError::Emptied.into());
     }
-    let unchanged =
-        Compare::new(old.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(old.mod_revision));
-    let put = PutRequest { lease: old.lease, ..PutRequest::new(old.key.clone(), value) };
+    let unchanged = Compare::new(&old.key, CompareResult::Equal, TargetUnion::ModRevision(old.mod_revision));
+    let put = PutRequest { lease: old.lease, ..PutRequest::new(&old.key, value) };
     let txn = TxnRequest { compare: vec![unchanged], success: vec![put.into()], failure: Vec::new() };
     let reply = Interrupts::new()?.during_write(client.txn(txn)).await??;
     if !reply.succeeded() {

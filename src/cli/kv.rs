@@ -35,15 +35,14 @@ pub(super) async fn put(
             value
         }
     };
-    let absent =
-        args.if_absent.then(|| Compare::new(key.clone(), CompareResult::Equal, TargetUnion::Version(0)));
+    let absent = args.if_absent.then(|| Compare::new(&key, CompareResult::Equal, TargetUnion::Version(0)));
     let compare = Vec::from_iter(absent);
     let given = args.lease.unwrap_or(0);
     let (reply, granted) = if let Some(ttl_s) = args.ttl {
         let (reply, granted) = client.put_with_ttl_if(compare, &key, value, ttl_s).await?;
         (reply, Some(granted))
     } else {
-        let put = PutRequest { lease: given.cast_signed(), ..PutRequest::new(key.clone(), value) };
+        let put = PutRequest { lease: given.cast_signed(), ..PutRequest::new(&key, value) };
         let txn = TxnRequest { compare, success: vec![put.into()], failure: Vec::new() };
         (client.txn(txn).await.map_err(|error| explain_id(error, given))?, None)
     };
@@ -76,7 +75,7 @@ pub(super) async fn del(
     if args.dry_run {
         return preview_del(client, terminal, range).await;
     }
-    let Deleted { deleted, revision } = client.delete_range(range.clone()).await?;
+    let Deleted { deleted, revision, .. } = client.delete_range(range.clone()).await?;
     if deleted == 0 && range.is_key() {
         return Err(CliError::NoSuchKey { key: readable(&range.key) });
     }

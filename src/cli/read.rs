@@ -44,8 +44,7 @@ pub(super) async fn get(
 ) -> Result<Exit, CliError> {
     let key = bytes(args.key);
     let state = &args.state;
-    let (mut rows, backup) =
-        open(client, terminal, state, KeyRange::key(key.clone()), Reading::default()).await?;
+    let (mut rows, backup) = open(client, terminal, state, KeyRange::key(&key), Reading::default()).await?;
     let Some(kv) = rows.pop().await? else {
         let key = readable(&key);
         let revision = rows.revision();
@@ -69,7 +68,7 @@ pub(super) async fn export(
     args: ExportArgs,
 ) -> Result<Exit, CliError> {
     let prefix = bytes(args.prefix);
-    let range = KeyRange::prefix(prefix.clone());
+    let range = KeyRange::prefix(&prefix);
     let (rows, _) = open(client, terminal, &args.state, range, Reading::default()).await?;
     let export = aspen_backup::export::write(&prefix, rows).await?;
     let text = if terminal.is_interactive { printable::json(&export.json) } else { export.json };
@@ -196,6 +195,6 @@ fn key_range(prefix: Option<OsString>, from: Option<OsString>, to: Option<OsStri
             let KeyRange { key, range_end } = KeyRange::prefix(bytes(prefix));
             KeyRange { key: from.map(bytes).unwrap_or_default().max(key), range_end }
         }
-        None => KeyRange::span(from.map(bytes).unwrap_or_default(), to.map(bytes)),
+        None => KeyRange::owned_span(from.map(bytes).unwrap_or_default(), to.map(bytes)),
     }
 }

@@ -154,7 +154,7 @@ fn range_of(keys: PermittedKeys) -> KeyRange {
     if keys.prefix {
         KeyRange::prefix(key)
     } else if keys.from_key || keys.end.is_some() {
-        KeyRange::span(key, keys.end.map(bytes))
+        KeyRange::owned_span(key, keys.end.map(bytes))
     } else {
         KeyRange::key(key)
     }
@@ -166,9 +166,9 @@ fn describe(range: &KeyRange) -> String {
         format!("the key {key}")
     } else if *range == KeyRange::all() {
         "all keys".to_owned()
-    } else if *range == KeyRange::prefix(range.key.clone()) {
+    } else if *range == KeyRange::prefix(&range.key) {
         format!("the prefix {key}")
-    } else if *range == KeyRange::span(range.key.clone(), None) {
+    } else if *range == KeyRange::starting_at(&range.key) {
         format!("the keys from {key} on")
     } else {
         format!("the keys from {key} up to {}", readable(&range.range_end))

@@ -52,7 +52,7 @@ enum Change {
 }
 
 impl Line {
-    fn new(Changes { revision, events }: &Changes, encoding: Encoding) -> Result<Self, FormError> {
+    fn new(Changes { revision, events, .. }: &Changes, encoding: Encoding) -> Result<Self, FormError> {
         let ChangesForm { revision, changes } = ChangesForm::new(*revision, events, encoding)?;
         let leases = events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.lease.cast_unsigned()));
         // Omit each change's previous value from the output, because this watch does not request previous
@@ -252,7 +252,7 @@ impl Watcher<'_, '_> {
 }
 
 fn print(terminal: &mut Terminal<'_>, changes: &Changes) -> Result<(), CliError> {
-    let Changes { revision, events } = changes;
+    let Changes { revision, events, .. } = changes;
     if terminal.is_json() {
         return terminal.json(&Encoded::new(|encoding| Line::new(changes, encoding))?);
     }

@@ -2,15 +2,15 @@
 
 use aspen_model::response_op::Response;
 use aspen_model::{
-    DeleteRangeRequest, KeyRange, RangeRequest, Request, ResponseOp, Revision, code, limits, next_key,
+    DeleteRangeRequest, KeyRange, RangeRequest, Reply, Request, ResponseOp, Revision, code, limits, next_key,
 };
-use bytes::Bytes;
 
 use crate::request::Deadline;
 use crate::{ClientError, Effect, KvClient};
 
 /// The outcome of deleting a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Deleted {
     /// The store's revision after the deletion.
     pub revision: Revision,
@@ -18,12 +18,23 @@ pub struct Deleted {
     pub deleted: u64,
 }
 
+impl Deleted {
+    /// Reads the reply to a transaction that has run one delete.
+    pub(super) fn of(reply: &Reply) -> Self {
+        let deleted = match reply.responses() {
+            [ResponseOp { response: Some(Response::ResponseDeleteRange(response)) }] => response.deleted,
+            _ => 0,
+        };
+        Self { revision: reply.revision.into(), deleted: u64::try_from(deleted).unwrap_or(0) }
+    }
+}
+
 impl KvClient {
     /// Deletes a key.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<Deleted, ClientError> {
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, ClientError> {
         self.delete_range(KeyRange::key(key)).await
     }
 
@@ -32,7 +43,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<Deleted, ClientError> {
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Deleted, ClientError> {
         self.delete_range(KeyRange::prefix(prefix)).await
     }
 
@@ -93,11 +104,6 @@ impl KvClient {
 
     async fn delete_at_once(&self, range: KeyRange, deadline: Deadline) -> Result<Deleted, ClientError> {
         let delete = DeleteRangeRequest::from(range).into();
-        let reply = self.write(Request::all(vec![delete]), deadline).await?;
-        let deleted = match reply.responses() {
-            [ResponseOp { response: Some(Response::ResponseDeleteRange(response)) }] => response.deleted,
-            _ => 0,
-        };
-        Ok(Deleted { revision: reply.revision.into(), deleted: u64::try_from(deleted).unwrap_or(0) })
+        Ok(Deleted::of(&self.write(Request::all(vec![delete]), deadline).await?))
     }
 }

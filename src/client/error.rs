@@ -4,7 +4,7 @@ use aspen_model::json::{ErrorBody, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTIO
 use aspen_model::{ClusterId, KvError, code};
 use bytes::Bytes;
 
-use super::Address;
+use super::{Address, JsonError};
 use crate::unreached::Unreached;
 
 /// Codes whose error message already says that the outcome is unknown.
@@ -25,6 +25,7 @@ const PLAIN_ACTION: &str = "check that the nodes serve TLS at these addresses, a
 
 /// Why a client could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum BuildError {
     /// A TLS certificate or private key cannot be used.
     #[error(transparent)]
@@ -35,6 +36,7 @@ pub enum BuildError {
     /// Earlier runs saved different cluster IDs for the given addresses, so it is unclear which cluster is
     /// meant.
     #[error("the given addresses were last seen in different clusters: {}", each(known))]
+    #[non_exhaustive]
     SeveralClusters {
         /// Each given address that has a saved cluster ID, with that ID.
         known: Vec<(Address, ClusterId)>,
@@ -43,6 +45,7 @@ pub enum BuildError {
 
 /// What a request with an unknown outcome may have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Effect {
     /// Keys were changed.
     Write,
@@ -54,10 +57,12 @@ pub enum Effect {
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClientError {
     /// A node refused the request, or could not serve it before the timeout. `outcome_unknown` says whether
     /// the request may still have taken effect.
     #[error("{}{}", .error.message, unknown_unless_stated(error, *.outcome_unknown))]
+    #[non_exhaustive]
     Refused {
         /// The node's error: its code, message and advice.
         error: Box<ErrorBody>,
@@ -68,6 +73,7 @@ pub enum ClientError {
     },
     /// No node answered in time.
     #[error("{}{}", unreached(.tried, *.waited_ms, *.cause, .reason), unknown(*.outcome_unknown))]
+    #[non_exhaustive]
     Unreachable {
         /// The addresses that were tried.
         tried: Vec<Address>,
@@ -83,6 +89,7 @@ pub enum ClientError {
     /// The response cannot be parsed. For example, it comes from a proxy or another server that is not an
     /// Aspen node, or from a node of a newer version.
     #[error("invalid response from {address} (status {status}): {reason}{}", unknown(*.outcome_unknown))]
+    #[non_exhaustive]
     NotUnderstood {
         /// The address that answered.
         address: Address,
@@ -101,6 +108,7 @@ pub enum ClientError {
         and(.elsewhere.as_deref()),
         unknown_in_either(*.outcome_unknown)
     )]
+    #[non_exhaustive]
     OtherCluster {
         /// The address of the node that belongs to the other cluster.
         address: Address,
@@ -120,6 +128,7 @@ pub enum ClientError {
     #[error(
         "this client is at its limit of {in_work} writes in flight, and none completed within {waited_ms} ms"
     )]
+    #[non_exhaustive]
     Busy {
         /// The number of writes in flight.
         in_work: usize,
@@ -128,6 +137,7 @@ pub enum ClientError {
     },
     /// A streamed response was interrupted.
     #[error("the response from {address} was interrupted: {reason}")]
+    #[non_exhaustive]
     BrokenOff {
         /// The address of the node that was sending the response.
         address: Address,
@@ -137,10 +147,35 @@ pub enum ClientError {
     /// This client's key in a lock or an election no longer exists: another client deleted it, or its lease
     /// expired. The client has therefore lost the lock or leadership, or its position in the queue for it.
     #[error("the key {} was deleted, by another client or because its lease expired", crate::printable::bytes(.key))]
+    #[non_exhaustive]
     OutOfQueue {
         /// The deleted key, with which this client held or awaited the lock or leadership.
         key: Bytes,
     },
+    /// A conditional write found its key in another state than the caller expected. Nothing was written.
+    #[error("the key {} {}", crate::printable::bytes(.key), conflict(*.expected, *.found))]
+    #[non_exhaustive]
+    Conflict {
+        /// The key.
+        key: Bytes,
+        /// The `mod_revision` that the write required, or 0 if it required that the key does not exist.
+        expected: i64,
+        /// The `mod_revision` that the key had instead, or 0 if it did not exist.
+        found: i64,
+    },
+    /// Other clients won every race of an [`update`](crate::KvClient::update) until the timeout. Nothing was
+    /// written.
+    #[error("concurrent writes kept changing the key {} for {waited_ms} ms", crate::printable::bytes(.key))]
+    #[non_exhaustive]
+    Contended {
+        /// The key.
+        key: Bytes,
+        /// How long the update was retried, in milliseconds.
+        waited_ms: u64,
+    },
+    /// A value cannot be converted from or to JSON.
+    #[error(transparent)]
+    Json(#[from] JsonError),
     /// The request cannot be expressed in the HTTP API. Nothing was sent.
     #[error(transparent)]
     Form(#[from] FormError),
@@ -155,6 +190,11 @@ impl ClientError {
     /// an election.
     pub fn is_outcome_unknown(&self) -> bool {
         self.outcome_unknown().is_some()
+    }
+
+    /// Whether a conditional write has [lost a race](Self::Conflict), and so has written nothing.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Conflict { .. })
     }
 
     /// Whether the node has said that the request took effect despite this error.
@@ -174,6 +214,9 @@ impl ClientError {
             Self::Busy { .. }
             | Self::BrokenOff { .. }
             | Self::OutOfQueue { .. }
+            | Self::Conflict { .. }
+            | Self::Contended { .. }
+            | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => None,
         }
@@ -189,6 +232,9 @@ impl ClientError {
             Self::Busy { .. } => "busy_client",
             Self::BrokenOff { .. } => "broken_off",
             Self::OutOfQueue { .. } => "out_of_queue",
+            Self::Conflict { .. } => "conflict",
+            Self::Contended { .. } => code::CONTENDED,
+            Self::Json(_) => "bad_json_value",
             Self::Form(error) => error.code(),
             Self::Invalid(error) => error.code(),
         }
@@ -246,6 +292,9 @@ impl ClientError {
             Self::Busy { .. } => "send fewer concurrent writes, or raise the timeout",
             Self::BrokenOff { .. } => "try again, and check the node's log for the cause",
             Self::OutOfQueue { .. } => "try again, with a longer TTL if the cluster is slow",
+            Self::Conflict { .. } => "read the key, and decide again whether to write it",
+            Self::Contended { .. } => "try again in a moment",
+            Self::Json(error) => error.action(),
             Self::Form(error) => error.action(),
             Self::Invalid(error) => error.action(),
         }
@@ -260,9 +309,10 @@ impl ClientError {
             | Self::NotUnderstood { .. }
             | Self::Busy { .. }
             | Self::BrokenOff { .. }
-            | Self::OutOfQueue { .. } => true,
+            | Self::OutOfQueue { .. }
+            | Self::Contended { .. } => true,
             Self::Refused { error, .. } => crate::codes::is_unavailable(&error.code),
-            Self::Form(_) | Self::Invalid(_) => false,
+            Self::Conflict { .. } | Self::Json(_) | Self::Form(_) | Self::Invalid(_) => false,
         }
     }
 
@@ -317,6 +367,9 @@ impl ClientError {
             Self::Busy { .. }
             | Self::BrokenOff { .. }
             | Self::OutOfQueue { .. }
+            | Self::Conflict { .. }
+            | Self::Contended { .. }
+            | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => {}
         }
@@ -328,6 +381,14 @@ fn each(known: &[(Address, ClusterId)]) -> String {
     let each: Vec<_> =
         known.iter().map(|(address, cluster_id)| format!("cluster {cluster_id} at {address}")).collect();
     each.join(", ")
+}
+
+fn conflict(expected: i64, found: i64) -> String {
+    match (expected, found) {
+        (0, _) => format!("already exists, and was last changed at revision {found}"),
+        (_, 0) => format!("does not exist, but was expected at revision {expected}"),
+        _ => format!("was last changed at revision {found}, but was expected at revision {expected}"),
+    }
 }
 
 fn unknown_in_either(outcome_unknown: Option<Effect>) -> &'static str {

@@ -159,7 +159,7 @@ impl KvClient {
         is_same: impl Fn(&KeyValue) -> bool,
     ) -> Result<(), ClientError> {
         while let Some(revision) = self.read_if_same(key, &is_same).await? {
-            let watch = self.watch(&KeyRange::key(key.clone()), Some(revision.next()))?;
+            let watch = self.watch(&KeyRange::key(key), Some(revision.next()))?;
             let ended = tokio::select! {
                 ended = watch_until_end(watch, &is_same) => ended,
                 ended = self.reread_until_end(key, &is_same) => ended,
@@ -178,7 +178,7 @@ impl KvClient {
         key: &Bytes,
         is_same: impl Fn(&KeyValue) -> bool,
     ) -> Result<Option<Revision>, ClientError> {
-        let read = self.range(KeyRange::key(key.clone())).await?;
+        let read = self.range(KeyRange::key(key)).await?;
         Ok(read.range.kvs.first().is_some_and(is_same).then_some(read.revision))
     }
 
@@ -241,7 +241,7 @@ async fn watch_until_end(mut watch: Watch, is_same: impl Fn(&KeyValue) -> bool) 
 
 /// Returns a transaction that sets `key`, and attaches it to `lease`.
 fn leased_put(key: &[u8], value: impl Into<Bytes>, lease: u64) -> TxnRequest {
-    let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key.to_vec(), value) };
+    let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key, value) };
     TxnRequest { success: vec![put.into()], ..TxnRequest::default() }
 }
 

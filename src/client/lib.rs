@@ -73,13 +73,17 @@
 //! |---|---|
 //! | connect | [`KvClient::from_env`], [`KvClientBuilder::from_context`], or [`KvClient::builder`] |
 //! | read and write | [`KvClient::get`], [`KvClient::put`], [`KvClient::range`], [`KvClient::txn`] |
+//! | store JSON | [`KvClient::get_json`], [`KvClient::put_json`] |
+//! | write only if no other client has | [`KvClient::create`], [`KvClient::put_if_unchanged`] |
 //! | change a value that others change too | [`KvClient::update`] |
 //! | let a key expire | [`KvClient::put_with_ttl`] |
 //! | keep keys in memory, or see every change | [`KvClient::mirror_json`], [`KvClient::watch`] |
 //! | keep keys while the process lives | [`KvClient::register`], [`KvClient::keep_lease`] |
 //! | work in one process at a time | [`KvClient::lock`], [`KvClient::try_lock`], [`KvClient::campaign`] |
+//! | manage members, users and backups | [`KvClient::admin`] |
 //!
-//! The types of requests and replies are in [`aspen_model`]. The client needs a Tokio runtime.
+//! A key is anything that has bytes, such as a `&str` or a `String`. The types of requests and replies are in
+//! [`aspen_model`]. The client needs a Tokio runtime.
 //!
 //! # Failover
 //!
@@ -110,6 +114,7 @@ mod cluster;
 pub mod cluster_header;
 mod cluster_pin;
 mod codes;
+mod conditional;
 mod delete;
 #[doc(hidden)]
 pub mod environment;
@@ -118,6 +123,8 @@ mod gateway;
 mod history;
 pub mod home;
 mod in_process;
+mod json;
+mod json_value;
 mod key_options;
 mod known_clusters;
 mod lease;
@@ -170,9 +177,11 @@ pub use caller::Caller;
 pub use delete::Deleted;
 pub use environment::{EnvError, context::ContextError};
 pub use error::{BuildError, ClientError, Effect};
+pub use json::JsonEntry;
+pub use json_value::JsonError;
 #[doc(hidden)]
-pub use lease::Revocations;
-pub use lease::{Held, Lease, Lock, Registration};
+pub use lease::{Held, Revocations};
+pub use lease::{Lease, Lock, Registration};
 pub use login::Login;
 pub use mirror::{Mirror, View};
 #[doc(hidden)]
@@ -220,7 +229,7 @@ const _: () = {
     );
     const fn is_shareable<T: Send + Sync + Unpin>() {}
     is_shareable::<(KvClient, Watch, BackupBody, Mirror<Bytes>, View<Bytes>)>();
-    is_shareable::<(Held, Lease, Lock, Registration)>();
+    is_shareable::<(Lease, Lock, Registration, ClientError)>();
 };
 
 impl KvClient {

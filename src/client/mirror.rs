@@ -20,12 +20,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::request::Deadline;
-use super::{ClientError, KvClient};
+use super::{ClientError, JsonError, KvClient, json_value};
 
 /// Pause before the keys are listed again. It limits the load of a copy whose watch keeps failing.
 const RELOAD_PAUSE_MS: u64 = 1_000;
 
-type Decode<T> = fn(Bytes) -> Result<T, serde_json::Error>;
+type Decode<T> = fn(&KeyValue) -> Result<T, JsonError>;
 
 /// A copy of the keys with a prefix, which a task keeps up to date until the last clone is dropped.
 ///
@@ -47,8 +47,8 @@ type Decode<T> = fn(Bytes) -> Result<T, serde_json::Error>;
 ///     let view = backends.view();
 ///     let total: u32 = view.iter().map(|(_key, backend)| backend.weight).sum();
 ///     println!("total weight {total}, in touch: {}", view.is_in_touch());
-///     for (key, error) in view.invalid() {
-///         eprintln!("ignoring {key:?}: {error}");
+///     for (_key, error) in view.invalid() {
+///         eprintln!("{error}");
 ///     }
 ///     backends.changed().await;
 /// }
@@ -64,7 +64,7 @@ pub struct Mirror<T> {
 pub struct View<T> {
     revision: Revision,
     values: RedBlackTreeMapSync<Bytes, T>,
-    invalid: RedBlackTreeMapSync<Bytes, serde_json::Error>,
+    invalid: RedBlackTreeMapSync<Bytes, JsonError>,
     is_in_touch: bool,
     error: Option<Arc<ClientError>>,
 }
@@ -76,7 +76,7 @@ impl KvClient {
     ///
     /// The errors of a read, if the keys cannot be loaded. Later failures show in [`View::is_in_touch`].
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror<Bytes>, ClientError> {
-        self.start_mirror(Bytes::copy_from_slice(prefix.as_ref()), Ok).await
+        self.start_mirror(KeyRange::prefix(prefix), |kv| Ok(kv.value.clone())).await
     }
 
     /// Like [`Self::mirror`], but decodes each value from JSON. A value that is no valid `T` is reported by
@@ -88,16 +88,15 @@ impl KvClient {
         &self,
         prefix: impl AsRef<[u8]>,
     ) -> Result<Mirror<T>, ClientError> {
-        self.start_mirror(Bytes::copy_from_slice(prefix.as_ref()), |value| serde_json::from_slice(&value))
-            .await
+        self.start_mirror(KeyRange::prefix(prefix), json_value::decode).await
     }
 
     async fn start_mirror<T: Send + Sync + 'static>(
         &self,
-        prefix: Bytes,
+        range: KeyRange,
         decode: Decode<T>,
     ) -> Result<Mirror<T>, ClientError> {
-        let source = Source { client: self.clone(), range: KeyRange::prefix(prefix), decode };
+        let source = Source { client: self.clone(), range, decode };
         let (sender, views) = watch::channel(Box::pin(source.load()).await?);
         let mut task = JoinSet::new();
         task.spawn(Box::pin(source.run(Publisher(sender))));
@@ -140,7 +139,7 @@ impl<T> View<T> {
     }
 
     /// The keys whose values cannot be decoded, with the reasons, in key order.
-    pub fn invalid(&self) -> impl ExactSizeIterator<Item = (&Bytes, &serde_json::Error)> {
+    pub fn invalid(&self) -> impl ExactSizeIterator<Item = (&Bytes, &JsonError)> {
         self.invalid.iter()
     }
 
@@ -165,7 +164,7 @@ impl<T> View<T> {
 
     fn put(&mut self, kv: KeyValue, decode: Decode<T>) {
         self.delete(&kv.key);
-        match decode(kv.value) {
+        match decode(&kv) {
             Ok(value) => self.values.insert_mut(kv.key, value),
             Err(error) => self.invalid.insert_mut(kv.key, error),
         }

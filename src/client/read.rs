@@ -2,10 +2,8 @@
 
 use aspen_model::json::{Consistency, ReadForm};
 use aspen_model::{KeyRange, KeyValue, RangeRequest, ReadReply, Revision};
-use bytes::Bytes;
 use hyper::Method;
 
-use crate::key_options::Unsupported;
 use crate::request::{Call, Deadline, Pending, Repeat};
 use crate::{ClientError, Decoded, ENCODING, KvClient, to_json};
 
@@ -14,8 +12,9 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, ClientError> {
-        let reply = self.read(RangeRequest::get(key)).await?;
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, ClientError> {
+        let form = ReadForm::of_key(key.as_ref())?;
+        let reply = self.send_read(&form, Deadline::after(self.inner.timeout)).await?;
         Ok(reply.range.kvs.into_iter().next())
     }
 
@@ -65,8 +64,7 @@ impl KvClient {
         Box::pin(async move {
             let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
             let call = Call { is_local: form.consistency == Consistency::Stale, ..call };
-            let explain = |error| if form.count_only { Unsupported::Count.explain(error) } else { error };
-            let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await.map_err(explain)?;
+            let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
             self.note_revision(reply.revision);
             Ok(reply)
         })

@@ -3,7 +3,6 @@
 mod cancellation;
 mod clusters;
 mod failover;
-mod key_options;
 mod leases;
 mod watches;
 
@@ -498,7 +497,7 @@ async fn lock_is_not_held_by_a_client_whose_own_key_is_gone() {
     let empty = Act::Answer(200, json!({"revision": 9, "kvs": [], "more": false}));
     let node = FakeNode::start([granted(60), written(5), empty]).await;
     let error = client(&[node.address])
-        .hold_unless("lock", "", 60, pending())
+        .hold_or_resume(b"lock", &Bytes::new(), 60, &mut None, pending())
         .await
         .err()
         .expect("its lease has ended");
@@ -511,7 +510,7 @@ async fn limited_wait_for_a_lock_ends_with_the_lease() {
     let node = FakeNode::start([granted(2), written(5), Act::Hang]).await;
     let start = Instant::now();
     let error = client(&[node.address])
-        .hold_unless("lock", "", 2, pending())
+        .hold_or_resume(b"lock", &Bytes::new(), 2, &mut None, pending())
         .await
         .err()
         .expect("nobody renews its lease");

@@ -26,6 +26,7 @@ pub struct HttpToken(String);
 
 /// Why a token cannot be read or used.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum HttpTokenError {
     /// The file could not be read.
     #[error("cannot read the token file {}: {source}", crate::printable::secret_path(path))]

@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::json::ErrorBody;
-use aspen_model::{Compare, KeyValue, KvError, PutRequest, TxnRequest};
+use aspen_model::{Compare, KeyValue, PutRequest, TxnRequest};
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use uuid::Uuid;
@@ -49,7 +48,7 @@ impl KvClient {
     ///
     /// See [`ClientError`]. If the [outcome is unknown](ClientError::is_outcome_unknown), the change may have
     /// been applied once, and calling again may apply it twice. The same holds for a cancelled call. If the
-    /// key keeps changing for the client's whole timeout, the code is `contended`, and nothing was written.
+    /// key keeps changing for the client's whole timeout, the error is [`ClientError::Contended`].
     pub async fn update<V: Into<Bytes>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -59,7 +58,7 @@ impl KvClient {
         let deadline = Deadline::after(self.inner.timeout);
         let mut pauses = pauses();
         while !deadline.has_passed() {
-            let old = self.get(key.clone()).await?;
+            let old = self.get(&key).await?;
             let Some(value) = change(old.as_ref().map(|kv| &*kv.value)).map(Into::into) else {
                 return Ok(None);
             };
@@ -70,17 +69,15 @@ impl KvClient {
             }
             tokio::time::sleep(pauses.next().expect("the pauses have no end")).await;
         }
-        let error = Box::new(ErrorBody::from(&KvError::Contended { waited_ms: deadline.waited_ms() }));
-        let address = self.inner.http.addresses().swap_remove(0);
-        Err(ClientError::Refused { error, address, outcome_unknown: None })
+        Err(ClientError::Contended { key, waited_ms: deadline.waited_ms() })
     }
 
     /// Writes the value and the lease of `kv`, unless the key has changed since `kv.mod_revision`. Returns
     /// the key as it was written.
     async fn swap(&self, kv: KeyValue) -> Result<Option<KeyValue>, ClientError> {
         let is_unchanged =
-            Compare::new(kv.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(kv.mod_revision));
-        let put = PutRequest { lease: kv.lease, ..PutRequest::new(kv.key.clone(), kv.value.clone()) };
+            Compare::new(&kv.key, CompareResult::Equal, TargetUnion::ModRevision(kv.mod_revision));
+        let put = PutRequest { lease: kv.lease, ..PutRequest::new(&kv.key, kv.value.clone()) };
         let txn = TxnRequest { compare: vec![is_unchanged], success: vec![put.into()], failure: Vec::new() };
         let reply = self.txn(txn).await?;
         let create_revision = if kv.version == 0 { reply.revision } else { kv.create_revision };

@@ -107,7 +107,7 @@ fn path_of(range: &KeyRange) -> Result<String, KvError> {
     let key = BASE64.encode(&range.key).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
     if range.is_key() {
         Ok(format!("{path}&key={key}"))
-    } else if *range == KeyRange::prefix(range.key.clone()) {
+    } else if *range == KeyRange::prefix(&range.key) {
         Ok(format!("{path}&prefix={key}"))
     } else if *range == KeyRange::all() {
         Ok(path.to_owned())
@@ -148,7 +148,7 @@ impl Watch {
     #[doc(hidden)]
     pub fn leave_lagging_member(&self) -> impl Future<Output = ()> + Send + Unpin + use<> {
         let feed = self.feed.clone();
-        let request = RangeRequest { keys_only: true, ..RangeRequest::get(self.key.clone()) };
+        let request = RangeRequest { keys_only: true, ..RangeRequest::get(&self.key) };
         Box::pin(async move {
             let mut due = None;
             loop {
@@ -192,8 +192,7 @@ impl Watch {
 
     /// Turns the watch into a [`Stream`] of the results of [`Self::next`]. The stream continues after the
     /// error of an outage, without missing a change, and ends after any other error.
-    // The watch itself is no stream, because `StreamExt::next` would then replace `Self::next` in a released
-    // program that calls it on a `Box<Watch>`.
+    // The watch itself is no stream, because `StreamExt::next` would then compete with `Self::next`.
     pub fn into_stream(self) -> impl Stream<Item = Result<Changes, ClientError>> + Send + Unpin + 'static {
         let changes = stream::unfold(Some(self), |watch| async {
             let mut watch = watch?;

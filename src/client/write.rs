@@ -10,7 +10,6 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
-use crate::key_options::Unsupported;
 use crate::request::{Call, Deadline, Pending, Repeat};
 use crate::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionSlot};
 use crate::{ClientError, Decoded, ENCODING, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
@@ -24,11 +23,11 @@ use crate::{ClientError, Decoded, ENCODING, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, t
 const SINCE_MAX_RETRIES: usize = 5;
 
 impl KvClient {
-    /// Sets a key.
+    /// Sets a key, and detaches it from any lease.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
         self.set_multi([(key, value)]).await
     }
 
@@ -38,7 +37,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn set_multi(
         &self,
-        pairs: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl Into<Bytes>)>,
     ) -> Result<Reply, ClientError> {
         let puts = pairs.into_iter().map(|(key, value)| PutRequest::new(key, value).into());
         self.txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() }).await
@@ -141,12 +140,13 @@ impl KvClient {
     async fn write_in(
         &self,
         slot: &SessionSlot<'_>,
-        request: Request,
+        mut request: Request,
         deadline: Deadline,
     ) -> Result<Reply, ClientError> {
         let mut since = self.seen();
         for _ in 0..SINCE_MAX_RETRIES {
-            match self.send_write(&request.clone().within(slot.session(since)), deadline).await {
+            request.session = Some(slot.session(since));
+            match self.send_write(&request, deadline).await {
                 Err(error) => since = newer_since(&error).ok_or(error)?,
                 result => return result,
             }
@@ -162,8 +162,7 @@ impl KvClient {
             call.attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
             call.probes_first = true;
         }
-        let explain = |error| if form.previous { Unsupported::Previous.explain(error) } else { error };
-        let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await.map_err(explain)?;
+        let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await?;
         self.note_revision(reply.revision.into());
         Ok(reply)
     }

@@ -59,7 +59,7 @@ pub(super) fn ensure_supported(txn: &TxnRequest) -> Result<(), KvError> {
 }
 
 fn plain(put: &PutRequest) -> PutRequest {
-    PutRequest::new(put.key.clone(), put.value.clone())
+    PutRequest::owned(put.key.clone(), put.value.clone())
 }
 
 /// Refuses a read that sorts, counts, or filters by revision.

@@ -86,11 +86,11 @@ fn sql_values(params: Params) -> Vec<Sql> {
 }
 
 fn key(text: &str) -> KeyRange {
-    KeyRange::key(text.to_owned())
+    KeyRange::key(text)
 }
 
 fn put(name: &str, value: &str) -> RequestOp {
-    PutRequest::new(name.to_owned(), value.to_owned()).into()
+    PutRequest::new(name, value.to_owned()).into()
 }
 
 fn delete(range: KeyRange) -> RequestOp {
@@ -98,7 +98,7 @@ fn delete(range: KeyRange) -> RequestOp {
 }
 
 fn prefix(text: &str) -> KeyRange {
-    KeyRange::prefix(text.to_owned())
+    KeyRange::prefix(text)
 }
 
 fn range(text: &str) -> RequestOp {

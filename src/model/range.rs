@@ -25,26 +25,48 @@ pub struct KeyRange {
 
 impl KeyRange {
     /// One key.
-    pub fn key(key: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), range_end: Bytes::new() }
+    pub fn key(key: impl AsRef<[u8]>) -> Self {
+        Self::owned_key(copy(key))
     }
 
     /// Every key.
     pub fn all() -> Self {
-        Self::prefix("")
+        Self::owned_span(Bytes::new(), None)
     }
 
     /// Every key that starts with these bytes.
-    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
-        let prefix = prefix.into();
-        let end = prefix_end(&prefix);
-        Self::span(prefix, end)
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self::owned_prefix(copy(prefix))
     }
 
-    /// The keys from `start` up to but excluding `end`. If `end` is absent, the range has no upper limit.
-    pub fn span(start: impl Into<Bytes>, end: Option<Bytes>) -> Self {
+    /// The keys from `start` up to but excluding `end`.
+    pub fn span(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        Self::owned_span(copy(start), Some(copy(end)))
+    }
+
+    /// The key `start`, and all keys after it.
+    pub fn starting_at(start: impl AsRef<[u8]>) -> Self {
+        Self::owned_span(copy(start), None)
+    }
+
+    /// Like [`Self::key`], without a copy. A node uses these variants for the keys of requests.
+    #[doc(hidden)]
+    pub fn owned_key(key: Bytes) -> Self {
+        Self { key, range_end: Bytes::new() }
+    }
+
+    /// Like [`Self::prefix`], without a copy.
+    #[doc(hidden)]
+    pub fn owned_prefix(prefix: Bytes) -> Self {
+        let end = prefix_end(&prefix);
+        Self::owned_span(prefix, end)
+    }
+
+    /// Like [`Self::span`], without a copy. If `end` is absent, the range has no upper limit.
+    #[doc(hidden)]
+    pub fn owned_span(start: Bytes, end: Option<Bytes>) -> Self {
         let last = Bytes::from_static(LAST);
-        let start = Some(start.into()).filter(|start| !start.is_empty()).unwrap_or_else(|| last.clone());
+        let start = if start.is_empty() { last.clone() } else { start };
         match end {
             None => Self { key: start, range_end: last },
             // An `end` that is empty or a single zero byte makes the range empty, because no key sorts before
@@ -101,6 +123,10 @@ impl KeyRange {
     }
 }
 
+pub(super) fn copy(key: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(key.as_ref())
+}
+
 /// Returns the smallest key that is greater than `key`.
 pub fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
@@ -137,7 +163,7 @@ impl From<KeyRange> for RangeRequest {
 
 impl RangeRequest {
     /// A linearizable read of one key.
-    pub fn get(key: impl Into<Bytes>) -> Self {
+    pub fn get(key: impl AsRef<[u8]>) -> Self {
         KeyRange::key(key).into()
     }
 
@@ -270,10 +296,10 @@ mod tests {
         #[test]
         fn range_has_the_keys_that_it_says(start in short(), end in prop::option::of(short()), key in short()) {
             prop_assume!(!key.is_empty());
-            let span = KeyRange::span(start.clone(), end.clone().map(Bytes::from));
+            let span = end.as_ref().map_or_else(|| KeyRange::starting_at(&start), |end| KeyRange::span(&start, end));
             prop_assert_eq!(span.contains(&key), start <= key && end.as_ref().is_none_or(|end| key < *end));
-            prop_assert_eq!(KeyRange::prefix(start.clone()).contains(&key), key.starts_with(&start));
-            for range in [span, KeyRange::prefix(start), KeyRange::key(key.clone())] {
+            prop_assert_eq!(KeyRange::prefix(&start).contains(&key), key.starts_with(&start));
+            for range in [span, KeyRange::prefix(start), KeyRange::key(&key)] {
                 prop_assert!(range.validate().is_ok());
                 if range.is_empty() {
                     prop_assert!(!range.contains(&key));

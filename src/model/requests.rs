@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::compare::{CompareResult, CompareTarget, TargetUnion};
-use super::range::validate_key;
+use super::range::{copy, validate_key};
 use super::reply::Outcome;
 use super::request::Op;
 use super::request_op::Request as OneOf;
@@ -42,7 +42,7 @@ impl Request {
     }
 
     /// Creates a request that sets one key.
-    pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+    pub fn put(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Self {
         Self::new(PutRequest::new(key, value))
     }
 
@@ -181,8 +181,14 @@ impl Request {
 
 impl PutRequest {
     /// Creates a put that sets `key` to `value`.
-    pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), value: value.into(), ..Self::default() }
+    pub fn new(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Self {
+        Self::owned(copy(key), value.into())
+    }
+
+    /// Like [`Self::new`], without a copy of the key.
+    #[doc(hidden)]
+    pub fn owned(key: Bytes, value: Bytes) -> Self {
+        Self { key, value, ..Self::default() }
     }
 
     fn validate(&self) -> Result<(), KvError> {
@@ -230,7 +236,13 @@ impl DeleteRangeRequest {
 impl Compare {
     /// Creates a transaction condition that compares a property of `key` with `operand`, using the operator
     /// `result`. The variant of `operand` selects the property, such as the value or the version.
-    pub fn new(key: impl Into<Bytes>, result: CompareResult, operand: TargetUnion) -> Self {
+    pub fn new(key: impl AsRef<[u8]>, result: CompareResult, operand: TargetUnion) -> Self {
+        Self::owned(copy(key), result, operand)
+    }
+
+    /// Like [`Self::new`], without a copy of the key.
+    #[doc(hidden)]
+    pub fn owned(key: Bytes, result: CompareResult, operand: TargetUnion) -> Self {
         let target = match operand {
             TargetUnion::Version(_) => CompareTarget::Version,
             TargetUnion::CreateRevision(_) => CompareTarget::Create,
@@ -239,7 +251,7 @@ impl Compare {
             TargetUnion::Lease(_) => CompareTarget::Lease,
         };
         let (result, target) = (result.into(), target.into());
-        Self { result, target, key: key.into(), range_end: Bytes::new(), target_union: Some(operand) }
+        Self { result, target, key, range_end: Bytes::new(), target_union: Some(operand) }
     }
 
     /// The keys that are compared.

@@ -87,7 +87,7 @@ async fn client_port(node: &BootstrapHandle) -> SocketAddr {
 /// Writes one more key, `PREFIX/0` first, and adds it to `written` once it is acknowledged.
 async fn write(client: &KvClient, prefix: &str, written: &mut Data) {
     let (key, value) = (format!("{prefix}/{}", written.len()), format!("value {}", written.len()));
-    client.put(key.clone(), value.clone()).await.unwrap();
+    client.put(&key, value.clone()).await.unwrap();
     written.insert(key, value);
 }
 

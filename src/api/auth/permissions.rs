@@ -207,8 +207,9 @@ impl Shared {
             Some(Outcome::Txn(txn)) => add_keys_of(txn, &mut keys),
             _ => {}
         }
-        let suffice =
-            |granted: &[KeyRange]| keys.iter().all(|kv| covers(granted, &KeyRange::key(kv.key.clone())));
+        let suffice = |granted: &[KeyRange]| {
+            keys.iter().all(|kv| covers(granted, &KeyRange::owned_key(kv.key.clone())))
+        };
         self.ensure_clients(caller, Access::Read, suffice)?;
         let Some(user) = caller.user() else { return Ok(()) };
         let granted = self.service()?.replica.reader().auth().granted(&user.roles, Access::Read)?;
@@ -272,7 +273,7 @@ impl Shared {
         let mut granted = self.granted_ranges(caller, access)?;
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
-            keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
+            keys.into_iter().map(KeyRange::owned_key).try_for_each(ensure)?;
             // `sample_keys` returns only enough keys to decide whether the ranges in `granted` cover the
             // lease. So repeat the check if the caller's ranges have changed meanwhile.
             if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
@@ -313,7 +314,7 @@ impl Shared {
         leases: &mut BTreeSet<i64>,
     ) -> Result<(), Refusal> {
         leases.extend((put.lease != 0).then_some(put.lease));
-        self.ensure_may_write(caller, &KeyRange::key(put.key.clone()), put.prev_kv)
+        self.ensure_may_write(caller, &KeyRange::owned_key(put.key.clone()), put.prev_kv)
     }
 
     fn ensure_may_run(

@@ -46,7 +46,7 @@ pub(super) async fn proclaim(
     let (entry, lease) = entry_of(leader)?;
     let proclaim = TxnRequest {
         compare: vec![is_created_at(&entry.key, entry.created)],
-        success: vec![PutRequest { lease, ..PutRequest::new(entry.key, value) }.into()],
+        success: vec![PutRequest { lease, ..PutRequest::owned(entry.key, value) }.into()],
         failure: Vec::new(),
     };
     // Map `NotFound` to `Unknown`, as etcd does. Leave an `Outdated` error (users or roles have changed) as

@@ -11,7 +11,6 @@ use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare, signed};
 use aspen_store::mvcc::auth::Access;
 use aspen_store::mvcc::lease_keys::keys_in;
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
@@ -152,7 +151,7 @@ pub(super) async fn time_to_live(
         return Ok(Answered::Whole(Framed::of(&unknown), ReplyShare::default()));
     };
     for key in keys_in(&lease.encoded_keys) {
-        node.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
+        node.ensure_may_for_lease(&caller, &KeyRange::key(key), Access::Read)?;
     }
     node.ensure_current(&caller)?;
     let ttl = signed(lease.time.left.as_secs());

@@ -61,6 +61,6 @@ pub(super) async fn unlock(
     caller: Caller,
     UnlockRequest { key }: UnlockRequest,
 ) -> Result<UnlockResponse, Refusal> {
-    let reply = node.write(&caller, DeleteRangeRequest::from(KeyRange::key(key))).await?;
+    let reply = node.write(&caller, DeleteRangeRequest::from(KeyRange::owned_key(key))).await?;
     Ok(UnlockResponse { header: node.header(reply.revision)? })
 }

@@ -75,16 +75,16 @@ impl Drop for KeyCleanup {
 
 /// The range of the keys of all clients that hold or wait for the lock or election `name`.
 pub(super) fn keys_of(name: &[u8]) -> KeyRange {
-    KeyRange::prefix([name, b"/"].concat())
+    KeyRange::owned_prefix([name, b"/"].concat().into())
 }
 
 pub(super) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
-    Compare::new(key.clone(), CompareResult::Equal, TargetUnion::CreateRevision(revision))
+    Compare::owned(key.clone(), CompareResult::Equal, TargetUnion::CreateRevision(revision))
 }
 
 /// Builds a transaction that deletes the key of `compare` if that comparison holds.
 fn delete_if(compare: Compare) -> TxnRequest {
-    let delete = DeleteRangeRequest::from(KeyRange::key(compare.key.clone()));
+    let delete = DeleteRangeRequest::from(KeyRange::owned_key(compare.key.clone()));
     TxnRequest { compare: vec![compare], success: vec![delete.into()], failure: Vec::new() }
 }
 
@@ -145,7 +145,7 @@ impl Node {
     ) -> Result<(QueueEntry, KeyCleanup), Refusal> {
         let bytes = CALL_BYTES + 3 * key.len() + value.len();
         let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
-        let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
+        let enter = PutRequest { lease, prev_kv: true, ..PutRequest::owned(key.clone(), value) };
         let put = |node: Node, caller: Caller, request| async move {
             node.put(&caller, request).await.map(|entered| (entered, caller.author()))
         };
@@ -154,7 +154,7 @@ impl Node {
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
         // Make the cleanup delete the key only if this put is still its last write. A later write means that
         // another request has taken the key over.
-        let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
+        let is_ours = Compare::owned(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that existed before this put may already hold the lock, so it must not be cleaned up yet.
         // `queue` enables the cleanup once it sees that an older key holds the lock.
         let is_due = entered.prev_kv.is_none();
@@ -165,7 +165,7 @@ impl Node {
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {
         let replica = &self.service()?.replica;
         let mut changes = replica.reader().watch();
-        let range = KeyRange::key(key);
+        let range = KeyRange::owned_key(key);
         changes.add(
             0,
             Watched { range, puts: false, deletions: true, with_previous: false },

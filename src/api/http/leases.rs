@@ -9,7 +9,6 @@ use aspen_store::mvcc::auth::Access;
 use aspen_store::mvcc::lease_keys::keys_in;
 use axum::extract::State;
 use axum::{Extension, Json};
-use bytes::Bytes;
 
 use super::extract::{PathParam, QueryParams};
 use crate::admission::body::JsonBody;
@@ -65,7 +64,7 @@ pub(crate) async fn show(
     // of permissions when the request arrived.
     let caller = shared.caller(&sender)?;
     for key in keys_in(&lease.encoded_keys) {
-        shared.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
+        shared.ensure_may_for_lease(&caller, &KeyRange::key(key), Access::Read)?;
     }
     let keys = keys_in(&lease.encoded_keys).map(|key| encoding.encode(key, &"keys"));
     let mut form = LeaseLeftForm::default();

@@ -28,7 +28,7 @@ pub(crate) async fn readable(
     // the last prefix that was kept can cover the next one.
     for prefix in candidates {
         let is_included = prefixes.last().is_some_and(|shorter| prefix.starts_with(shorter));
-        if !is_included && shared.ensure_may_read(&caller, &KeyRange::prefix(prefix.clone())).is_ok() {
+        if !is_included && shared.ensure_may_read(&caller, &KeyRange::owned_prefix(prefix.clone())).is_ok() {
             prefixes.push(prefix);
         }
     }

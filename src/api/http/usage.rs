@@ -148,7 +148,7 @@ async fn if_readable<T>(
     measurement: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
     let mut caller = shared.caller(sender)?;
-    let range = KeyRange::prefix(prefix.bytes.clone());
+    let range = KeyRange::prefix(&prefix.bytes);
     shared.ensure_may_read(&caller, &range)?;
     let measured = measurement.await?;
     shared.ensure_may_still_read(&mut caller, &range)?;

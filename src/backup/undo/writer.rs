@@ -144,9 +144,8 @@ impl<'a> Writer<'a> {
 
     /// Returns for each change whether a client has changed its key since the plan was made.
     async fn find_changed(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
-        let read = |change: &Change| {
-            RangeRequest { keys_only: true, ..RangeRequest::get(change.key.clone()) }.into()
-        };
+        let read =
+            |change: &Change| RangeRequest { keys_only: true, ..RangeRequest::get(&change.key) }.into();
         let reads = TxnRequest { success: batch.iter().map(read).collect(), ..TxnRequest::default() };
         let reply = self.client.txn(reads).await?;
         let has_changed = |(change, op): (&Change, &ResponseOp)| {
@@ -237,13 +236,13 @@ pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }:
 }
 
 fn guard(change: &Change) -> Compare {
-    Compare::new(change.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(change.seen_revision))
+    Compare::owned(change.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(change.seen_revision))
 }
 
 fn operation(change: &Change) -> RequestOp {
     let key = change.key.clone();
     match change.value.clone() {
-        None => DeleteRangeRequest::from(KeyRange::key(key)).into(),
-        Some(value) => PutRequest { lease: change.lease, ..PutRequest::new(key, value) }.into(),
+        None => DeleteRangeRequest::from(KeyRange::owned_key(key)).into(),
+        Some(value) => PutRequest { lease: change.lease, ..PutRequest::owned(key, value) }.into(),
     }
 }

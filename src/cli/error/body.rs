@@ -83,6 +83,7 @@ impl CliError {
                 "pass addresses of only one cluster. If all of them now belong to one cluster, confirm its ID once: `aspen --cluster-id ID status`",
             ),
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
+            Self::Build(_) => ("bad_input", "check the options with which `aspen` connects"),
             Self::Connect(error) => error.code_and_action(),
             Self::Context(error) => error.code_and_action(),
             Self::Rotate(error) => return error.body(),

@@ -29,7 +29,7 @@ pub(super) async fn read(
     if keys.len() > KEYS_MAX_COUNT {
         return Ok(None);
     }
-    let requests = keys.into_iter().map(|key| RangeRequest::from(KeyRange::key(key)));
+    let requests = keys.into_iter().map(|key| RangeRequest::from(KeyRange::owned_key(key)));
     let mut replies = stream::iter(requests)
         .map(|request| client.read_at(request, revision))
         .buffer_unordered(READS_MAX_COUNT);

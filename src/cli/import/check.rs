@@ -51,7 +51,7 @@ pub(super) async fn fits(
 
 fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
     if support == Support::Lacking {
-        return Request::put(kv.key.clone(), kv.value.clone()).ensure_within_first_version();
+        return Request::put(&kv.key, kv.value.clone()).ensure_within_first_version();
     }
     let (bytes, max_bytes) = (kv.key.len() + kv.value.len(), limits::REQUEST_CEILING_BYTES);
     if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }

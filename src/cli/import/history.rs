@@ -8,7 +8,6 @@
 use std::cell::{Cell, OnceCell, RefCell};
 
 use aspen_model::{KeyRange, KeyValue, RangeRequest, RangeResponse};
-use bytes::Bytes;
 
 use super::grpc::{Connection, Failure};
 
@@ -29,7 +28,7 @@ pub(super) struct History {
 /// Builds a linearizable read at `revision` that returns no keys, only a count and the response header.
 /// Revision 0 means the current revision.
 pub(super) fn probe(revision: i64) -> RangeRequest {
-    RangeRequest { revision, count_only: true, ..KeyRange::key(Bytes::from_static(b"\0")).into() }
+    RangeRequest { revision, count_only: true, ..KeyRange::key(b"\0").into() }
 }
 
 impl History {
@@ -68,7 +67,7 @@ impl History {
             )));
         }
         let Some((kv, revision)) = newest else { return Ok(()) };
-        let read = RangeRequest { revision, ..KeyRange::key(kv.key.clone()).into() };
+        let read = RangeRequest { revision, ..KeyRange::key(&kv.key).into() };
         match connection.call::<RangeResponse>(RANGE, &read).await {
             Ok(found) if found.kvs.first() != Some(&kv) => {
                 Err(Failure::Replaced(format!("it has other keys at revision {revision}")))

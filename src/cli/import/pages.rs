@@ -67,7 +67,7 @@ impl<'o> Pages<'o> {
         while let Some(key) = self.from.take() {
             self.prefix_bytes = self.prefix_bytes.min(key.len());
             let range =
-                KeyRange { range_end: KeyRange::prefix(key.slice(..self.prefix_bytes)).range_end, key };
+                KeyRange { range_end: KeyRange::owned_prefix(key.slice(..self.prefix_bytes)).range_end, key };
             let page = self.read(&range).await?;
             self.advance(range, &page)?;
             if !page.kvs.is_empty() {

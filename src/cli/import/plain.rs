@@ -65,7 +65,7 @@ impl Writer {
         let Written { revision, is_permanent } = self.0.get(key).copied().unwrap_or_default();
         let (result, operand) =
             if is_permanent { (CompareResult::Equal, revision) } else { (CompareResult::Less, revision + 1) };
-        Compare::new(key.clone(), result, TargetUnion::ModRevision(operand))
+        Compare::owned(key.clone(), result, TargetUnion::ModRevision(operand))
     }
 }
 
@@ -90,8 +90,8 @@ fn count_for_one_write(events: &[Event]) -> usize {
 fn operation(event: &Event) -> RequestOp {
     let KeyValue { key, value, lease, .. } = kv(event).clone();
     match event.r#type() {
-        EventType::Put => PutRequest { lease, ..PutRequest::new(key, value) }.into(),
-        EventType::Delete => DeleteRangeRequest::from(KeyRange::key(key)).into(),
+        EventType::Put => PutRequest { lease, ..PutRequest::owned(key, value) }.into(),
+        EventType::Delete => DeleteRangeRequest::from(KeyRange::owned_key(key)).into(),
     }
 }
 

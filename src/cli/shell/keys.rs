@@ -31,7 +31,7 @@ pub(super) struct Level {
 
 pub(super) async fn list(client: &KvClient, prefix: &[u8]) -> Level {
     let deadline = Instant::now() + LIST_TIMEOUT;
-    let range = KeyRange::prefix(prefix.to_vec());
+    let range = KeyRange::prefix(prefix);
     // Use a serializable (possibly stale) read, so that completion also works without a quorum.
     let mut request = RangeRequest { limit: PAGE_KEYS, keys_only: true, serializable: true, ..range.into() };
     let mut names = Vec::new();
@@ -40,8 +40,7 @@ pub(super) async fn list(client: &KvClient, prefix: &[u8]) -> Level {
             let slash = kv.key.iter().skip(prefix.len()).position(|byte| *byte == b'/');
             let name = kv.key.slice(..slash.map_or(kv.key.len(), |slash| prefix.len() + slash + 1));
             // Start the next page after this name. If the name is a directory, skip all keys in it.
-            request.key =
-                if slash.is_some() { KeyRange::prefix(name.clone()).range_end } else { next_key(&name) };
+            request.key = if slash.is_some() { KeyRange::prefix(&name).range_end } else { next_key(&name) };
             names.push(name);
         }
         names.dedup();

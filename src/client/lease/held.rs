@@ -6,21 +6,21 @@
 
 use std::time::Duration;
 
-use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{Compare, KeyRange, KeyValue, Revision, TxnRequest, next_key};
+use aspen_model::{KeyRange, KeyValue, Revision, next_key};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::owned::OwnedLease;
 use super::renewal::Renewal;
 use super::{RETRY_PAUSE, created_at, leased_put};
 use crate::{ClientError, KvClient};
 
-/// A lock or leadership whose lease is renewed only while [`Held::lost`] is awaited. If it is dropped, the
-/// lock stays taken until the lease expires.
+/// The front of a lock's queue. Its lease is renewed only while [`Held::lost`] is awaited, and dropping it
+/// releases nothing.
 ///
-/// New code should use [`Lock`](crate::Lock), which renews itself, and is released when it is dropped.
+/// A [`Lock`](crate::Lock) is made from it. It is public only for `aspen lock`, which chooses how early a
+/// loss is reported, and reports each outage while it waits.
+#[doc(hidden)]
 pub struct Held {
     pub(super) renewal: Renewal,
     /// This client's key in the lock's queue: the lock's name, a slash, and the lease ID in hex.
@@ -34,70 +34,19 @@ pub struct Held {
 }
 
 impl KvClient {
-    /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is
-    /// stored in this client's key in the queue for `name`, where other clients can read it. New code should
-    /// call [`KvClient::lock`] or [`KvClient::campaign`], whose lease renews itself.
+    /// Queues for the lock or leadership `name`, and waits for its turn. If another client holds `name` when
+    /// `give_up` completes, this client leaves the queue and returns the holder's key as `Ok(Err(..))`. If
+    /// `name` is free, this client takes it even if `give_up` is ready at once.
     ///
-    /// The wait continues through an outage, but fails if the cluster goes through a disaster recovery. The
-    /// client keeps its place in the queue if its lease survives the outage, and otherwise queues again. If
-    /// the call fails or is cancelled, the client leaves the queue in the background.
-    ///
-    /// # Errors
-    ///
-    /// See [`ClientError`]. An outage is an error only if this call has no lease yet and the client has never
-    /// seen a revision, because the client's addresses may then be wrong.
-    pub async fn hold(
-        &self,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-        ttl_s: u64,
-    ) -> Result<Held, ClientError> {
-        let name = name.into();
-        let value = value.into();
-        let mut lease = OwnedLease::new(self, None);
-        loop {
-            match self.hold_or_resume(&name, &value, ttl_s, &mut lease.id, std::future::pending()).await {
-                Ok(held) => {
-                    lease.disown();
-                    return Ok(held.expect("the wait is never given up"));
-                }
-                Err(error) if self.tries_again_after(&error, lease.id) => {}
-                Err(error) => return Err(error),
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    /// Like [`KvClient::hold`], but stops waiting when `give_up` completes. If another client holds `name` at
-    /// that time, this client leaves the queue and returns the holder's key as `Ok(Err(..))`. If `name` is
-    /// free, this client takes it even if `give_up` is ready at once.
+    /// The call stores its lease's ID in `lease`. After an error or a cancellation, another call with that ID
+    /// keeps the same position in the queue. Queuing again with a new lease would instead leave the old key
+    /// blocking `name` until the old lease expired.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets
     /// [`ClientError::OutOfQueue`], or the error of the renewal.
-    pub async fn hold_unless(
-        &self,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-        ttl_s: u64,
-        give_up: impl Future<Output = ()>,
-    ) -> Result<Result<Held, KeyValue>, ClientError> {
-        let mut lease = OwnedLease::new(self, None);
-        let held = self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut lease.id, give_up).await?;
-        // After a failed release, dropping the lease revokes it in the background.
-        if held.is_ok() {
-            lease.disown();
-        }
-        Ok(held)
-    }
-
-    /// Like [`KvClient::hold_unless`], but can be resumed after an error or a cancellation. The call stores
-    /// its lease's ID in `lease`, and another call with that ID keeps the same position in the queue. Queuing
-    /// again with a new lease would instead leave the old key blocking `name` until the old lease expired.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`KvClient::hold_unless`].
+    #[doc(hidden)]
     pub async fn hold_or_resume(
         &self,
         name: &[u8],
@@ -127,8 +76,8 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn holder(&self, name: &[u8]) -> Result<Option<KeyValue>, ClientError> {
-        self.find_in_queue(name, |created| Some(-created)).await
+    pub async fn holder(&self, name: impl AsRef<[u8]>) -> Result<Option<KeyValue>, ClientError> {
+        self.find_in_queue(name.as_ref(), |created| Some(-created)).await
     }
 
     /// Puts this client's key in the queue for the lock `name`, without waiting for the lock. If `id` names a
@@ -145,7 +94,7 @@ impl KvClient {
         let renewal = Renewal::resume_or_grant(self, ttl_s, id).await?;
         let key = Bytes::from([name, format!("/{:x}", renewal.id).as_bytes()].concat());
         let entered = self.txn(leased_put(&key, value, renewal.id)).await?;
-        let existing = if earlier == *id { self.get(key.clone()).await? } else { None };
+        let existing = if earlier == *id { self.get(&key).await? } else { None };
         let created = Revision::from(existing.map_or(entered.revision, |kv| kv.create_revision));
         Ok(Held { renewal, key, created, modified: entered.revision, deletion: JoinSet::new() })
     }
@@ -187,7 +136,7 @@ impl KvClient {
         }
         // All older keys are gone, and only a restore can bring one back. So this client holds the lock,
         // provided that its own key still exists.
-        match self.get(own.clone()).await? {
+        match self.get(&own).await? {
             Some(kv) if kv.create_revision == i64::from(created) => Ok(kv),
             _ => Err(ClientError::OutOfQueue { key: own }),
         }
@@ -216,11 +165,6 @@ impl KvClient {
 }
 
 impl Held {
-    /// The id of the lease.
-    pub fn lease(&self) -> u64 {
-        self.renewal.id
-    }
-
     /// The earliest time at which the lease can expire, unless it is renewed.
     pub fn ends_at(&self) -> Instant {
         self.renewal.ends.instant()
@@ -258,29 +202,12 @@ impl Held {
         }
     }
 
-    /// Replaces the value of this client's key in the lock or election. Returns `false`, and changes nothing,
-    /// if the client has lost that key.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
-        let put = leased_put(&self.key, value, self.lease());
-        let txn = TxnRequest { compare: vec![fence(&self.key, self.created)], ..put };
-        Ok(self.renewal.client.txn(txn).await?.succeeded())
-    }
-
     /// Releases the lock or leadership by revoking its lease.
     ///
     /// # Errors
     ///
     /// See [`ClientError`]. After an error, the lease still expires by itself.
     pub async fn release(self) -> Result<(), ClientError> {
-        self.renewal.client.revoke_lease(self.lease()).await.map(drop)
+        self.renewal.client.revoke_lease(self.renewal.id).await.map(drop)
     }
-}
-
-/// Returns a comparison that is true only while the holder's `key`, which was created at `created`, is in the
-/// queue.
-pub(super) fn fence(key: &Bytes, created: Revision) -> Compare {
-    Compare::new(key.clone(), CompareResult::Equal, TargetUnion::CreateRevision(created.into()))
 }

@@ -1,12 +1,15 @@
 //! [`Lock`], the front of a lock's queue on a lease that renews itself.
 
+use std::future::{pending, ready};
+
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::{Compare, KeyValue, PutRequest, Reply, RequestOp, Revision, TxnRequest};
 use bytes::Bytes;
 
-use super::held::{Held, fence};
+use super::held::Held;
 use super::kept::Lease;
-use super::{created_at, is_lease_gone, leased_put};
+use super::owned::OwnedLease;
+use super::{RETRY_PAUSE, created_at, is_lease_gone, leased_put};
 use crate::{ClientError, KvClient};
 
 /// A restore gives each key a `mod_revision` at least this far above every earlier revision, and keeps its
@@ -52,7 +55,7 @@ pub struct Lock {
 
 impl KvClient {
     /// Acquires the lock `name`, and waits as long as that takes. Waiters get the lock in the order of their
-    /// arrival. It is the same lock as that of [`KvClient::hold`], `aspen lock` and etcd's clients.
+    /// arrival. It is the same lock as that of `aspen lock` and etcd's clients.
     ///
     /// If the process dies, the lock passes on after `ttl_s` seconds. With 10 s or more, it survives the
     /// failure of a member. Store nothing else under the prefix `NAME/`, because any older key there blocks
@@ -94,10 +97,19 @@ impl KvClient {
         value: impl Into<Bytes>,
         ttl_s: u64,
     ) -> Result<Lock, ClientError> {
-        let value = value.into();
+        let (name, value) = (name.as_ref(), value.into());
         loop {
-            if let Some(lock) = self.keep_lock(self.hold(name.as_ref().to_vec(), value.clone(), ttl_s).await?)
-            {
+            let mut lease = OwnedLease::new(self, None);
+            let held = loop {
+                match self.hold_or_resume(name, &value, ttl_s, &mut lease.id, pending()).await {
+                    Ok(held) => break held.expect("the wait is never given up"),
+                    Err(error) if self.tries_again_after(&error, lease.id) => {}
+                    Err(error) => return Err(error),
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            };
+            lease.disown();
+            if let Some(lock) = self.keep_lock(held) {
                 return Ok(lock);
             }
         }
@@ -109,12 +121,15 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. Unlike [`KvClient::lock`], this does not wait through an outage.
     pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Option<Lock>, ClientError> {
+        let (name, value) = (name.as_ref(), Bytes::new());
         loop {
-            let tried = self.hold_unless(name.as_ref().to_vec(), Bytes::new(), ttl_s, std::future::ready(()));
+            let mut lease = OwnedLease::new(self, None);
+            let tried = self.hold_or_resume(name, &value, ttl_s, &mut lease.id, ready(()));
             // The calls that take a free lock wait through an outage. Any other fails first, with its reason.
             let limit = self.inner.timeout.saturating_mul(2);
             let late = |_| self.unanswered(limit, "the cluster did not confirm that the lock is free");
             let Ok(held) = tokio::time::timeout(limit, tried).await.map_err(late)?? else { return Ok(None) };
+            lease.disown();
             if let Some(lock) = self.keep_lock(held) {
                 return Ok(Some(lock));
             }
@@ -152,8 +167,10 @@ impl Lock {
     /// Comparisons that are all true only while this client holds the lock, for a
     /// [transaction](KvClient::txn) that has other comparisons too.
     pub fn fence(&self) -> Vec<Compare> {
-        let restored = TargetUnion::ModRevision(restored_from(self.token));
-        vec![fence(&self.key, self.token), Compare::new(self.key.clone(), CompareResult::Less, restored)]
+        vec![
+            Compare::new(&self.key, CompareResult::Equal, TargetUnion::CreateRevision(self.token.into())),
+            Compare::new(&self.key, CompareResult::Less, TargetUnion::ModRevision(restored_from(self.token))),
+        ]
     }
 
     /// Sets a key, but only if this client still holds the lock when the cluster applies the write. The key
@@ -162,7 +179,7 @@ impl Lock {
     /// # Errors
     /// Those of [`Lock::write`].
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        self.write(vec![PutRequest::new(key.as_ref().to_vec(), value).into()]).await
+        self.write(vec![PutRequest::new(key, value).into()]).await
     }
 
     /// Runs several operations at one revision, but only if this client still holds the lock at that

@@ -151,7 +151,7 @@ impl Registrant {
         let renewal = Renewal::resume_or_grant(&self.client, self.ttl_s, &mut self.lease.id).await?;
         let put = self.client.txn(leased_put(&self.key, self.value.clone(), renewal.id)).await?;
         // The key may be older than this put, for example if the process has restarted.
-        let found = self.client.get(self.key.clone()).await?;
+        let found = self.client.get(&self.key).await?;
         Ok((renewal, found.map_or(put.revision, |kv| kv.create_revision).into()))
     }
 

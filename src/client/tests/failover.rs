@@ -142,18 +142,18 @@ async fn waiter_keeps_its_place_after_an_outage_or_queues_again_if_its_lease_has
         Act::Answer(200, json!({"revision": 9, "kvs": [own], "more": false}))
     };
     let node = FakeNode::start([granted(60), outage(), outage(), granted(60), written(9), queue(5)]).await;
-    assert_eq!(client(&[node.address]).hold("lock", "", 60).await.unwrap().created, Revision(5));
+    assert_eq!(client(&[node.address]).lock("lock", 60).await.unwrap().token(), Revision(5));
     let grants = |node: &FakeNode| node.requests().iter().filter(|request| request["ttl_s"] == 60).count();
     assert_eq!(grants(&node), 1);
 
     let ended =
         Act::Answer(404, json!({"error": ErrorBody::new("lease_not_found", "it has ended", "grant one")}));
     let node = FakeNode::start([granted(60), outage(), ended, granted(60), written(9), queue(9)]).await;
-    assert_eq!(client(&[node.address]).hold("lock", "", 60).await.unwrap().created, Revision(9));
+    assert_eq!(client(&[node.address]).lock("lock", 60).await.unwrap().token(), Revision(9));
     assert_eq!(grants(&node), 2);
 
     let never_served = FakeNode::start([outage()]).await;
-    assert!(client(&[never_served.address]).hold("lock", "", 60).await.is_err());
+    assert!(client(&[never_served.address]).lock("lock", 60).await.is_err());
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ fn found(mod_revision: u64) -> Act {
 }
 
 #[tokio::test]
-async fn hold_that_is_cancelled_during_its_grant_or_its_put_revokes_the_lease() {
+async fn lock_that_is_cancelled_during_its_grant_or_its_put_revokes_the_lease() {
     let answer = Arc::new(Notify::new());
     let late_grant = Act::AnswerLater(answer.clone(), 200, json!({"lease": 7, "ttl_s": 600}));
     for acts in [vec![late_grant], vec![granted(600), Act::Hang]] {
@@ -21,12 +21,16 @@ async fn hold_that_is_cancelled_during_its_grant_or_its_put_revokes_the_lease() 
         let node = FakeNode::start(acts.into_iter().chain([written(5)])).await;
         let client = client(&[node.address]);
         tokio::select! {
-            _ = Box::pin(client.hold("lock", "", 600)) => panic!("the node has not answered"),
+            _ = Box::pin(client.lock("lock", 600)) => panic!("the node has not answered"),
             () = await_requests(&node, sent) => answer.notify_one(),
         }
         await_requests(&node, sent + 1).await;
         assert_eq!(node.requests()[sent], Json::Null, "a revocation has no body");
     }
+}
+
+async fn hold(client: &KvClient) -> Held {
+    client.hold_or_resume(b"lock", &Bytes::new(), 600, &mut None, pending()).await.unwrap().unwrap()
 }
 
 /// Moves Tokio's clock forward to `time`.
@@ -70,7 +74,7 @@ async fn renewal_outlives_a_cancelled_lost_and_counts_from_its_sending() {
     let client = client(&[listener.local_addr().unwrap()]);
     tokio::spawn(async move { axum::serve(listener, router).await });
 
-    let mut held = client.hold("lock", "", 600).await.unwrap();
+    let mut held = hold(&client).await;
     let first_end = held.ends_at();
     skip_to(first_end - Duration::from_secs(300)).await;
     assert!(held.lost().now_or_never().is_none());
@@ -166,7 +170,7 @@ async fn holder_keeps_one_watch_while_reads_are_refused_and_a_read_finds_a_misse
     let client = client(&[listener.local_addr().unwrap()]);
     tokio::spawn(async move { axum::serve(listener, router).await });
     let count = |path: &str| paths.lock().unwrap().iter().filter(|asked| *asked == path).count();
-    let mut held = client.hold("lock", "", 600).await.unwrap();
+    let mut held = hold(&client).await;
     let lost = tokio::spawn(async move { held.lost().await });
     let pass = async |seconds| {
         for _ in 0..seconds * 5 {

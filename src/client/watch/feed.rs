@@ -43,11 +43,19 @@ const KIND: &[u8] = b"event:";
 
 /// The changes that one revision made to the watched keys.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Changes {
     /// The revision.
     pub revision: Revision,
     /// The changes, in their order.
     pub events: Vec<Event>,
+}
+
+impl Changes {
+    /// Creates the changes of one revision, such as for a test of the code that handles them.
+    pub fn new(revision: Revision, events: Vec<Event>) -> Self {
+        Self { revision, events }
+    }
 }
 
 /// What a watch and its task share.

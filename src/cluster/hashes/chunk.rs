@@ -67,7 +67,7 @@ impl Chunk {
     }
 
     async fn digest(&self, reader: &StateReader) -> Result<Digest, KvError> {
-        let range = RangeRequest::from(KeyRange::span(self.from.clone(), None)).at(self.revision);
+        let range = RangeRequest::from(KeyRange::starting_at(&self.from)).at(self.revision);
         let (mut found, view) = reader.find(Query::Range(range)).await?;
         let Response::ResponseRange(first) = found.response else {
             panic!("a range has the response of another kind")

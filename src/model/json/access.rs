@@ -29,7 +29,7 @@ impl RightsForm {
         if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
             prefixes.push(String::new());
         }
-        let ranges = ranges.into_iter().map(|[from, to]| KeyRange::span(from, Some(to.into())));
+        let ranges = ranges.into_iter().map(|[from, to]| KeyRange::span(from, to));
         let permit =
             |KeyRange { key, range_end }| Permission { perm_type: Type::Readwrite.into(), key, range_end };
         let permissions = prefixes.into_iter().map(KeyRange::prefix).chain(ranges).map(permit).collect();
@@ -44,7 +44,7 @@ impl From<&Client> for RightsForm {
         for range in client.permissions.iter().map(Permission::range) {
             if range == KeyRange::all() {
                 form.prefixes.push(String::new());
-            } else if range == KeyRange::prefix(range.key.clone()) {
+            } else if range == KeyRange::prefix(&range.key) {
                 form.prefixes.push(text(&range.key));
             } else {
                 form.ranges.push([text(&range.key), text(&range.range_end)]);

@@ -117,8 +117,8 @@ impl HistoryForm {
             return Err(FormError::field("limit", "is 0: use 1 or more, or omit it"));
         }
         let range = match key {
-            Some(key) => KeyRange::key(encoding.key(key, &"key")?),
-            None => KeyRange::prefix(encoding.decode(prefix.unwrap_or_default(), &"prefix")?),
+            Some(key) => KeyRange::owned_key(encoding.key(key, &"key")?),
+            None => KeyRange::owned_prefix(encoding.decode(prefix.unwrap_or_default(), &"prefix")?),
         };
         range.validate().map_err(|error| FormError::Limit { field: "prefix".to_owned(), error })?;
         let from = resume.or(from.map(|revision| HistoryPosition { revision, index: 0 }));

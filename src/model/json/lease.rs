@@ -111,9 +111,9 @@ impl WatchForm {
             (Some(_), Some(_)) => {
                 Err(FormError::field("prefix", "cannot be combined with key: send only one of them"))
             }
-            (Some(key), None) => Ok(KeyRange::key(self.encoding.key(key, &"key")?)),
+            (Some(key), None) => Ok(KeyRange::owned_key(self.encoding.key(key, &"key")?)),
             (None, prefix) => {
-                Ok(KeyRange::prefix(self.encoding.decode(prefix.unwrap_or_default(), &"prefix")?))
+                Ok(KeyRange::owned_prefix(self.encoding.decode(prefix.unwrap_or_default(), &"prefix")?))
             }
         }
     }

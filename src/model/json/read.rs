@@ -114,6 +114,18 @@ pub struct ReadReplyForm {
 }
 
 impl ReadForm {
+    /// Creates the body of a linearizable read of one key, in base64. Unlike a [`RangeRequest`], it needs no
+    /// copy of the key.
+    ///
+    /// # Errors
+    /// If the key is empty or too long.
+    #[doc(hidden)]
+    pub fn of_key(key: &[u8]) -> Result<Self, crate::KvError> {
+        crate::range::validate_key(key)?;
+        let get = GetForm { key: data_encoding::BASE64.encode(key) };
+        Ok(Self { get: Some(get), encoding: Encoding::Base64, ..Self::default() })
+    }
+
     /// Decodes and validates the request.
     ///
     /// # Errors
@@ -126,7 +138,7 @@ impl ReadForm {
             &[("get", self.get.is_some()), ("range", self.range.is_some())],
         )?;
         let request = match (self.get, self.range) {
-            (Some(get), _) => RangeRequest::get(encoding.key(get.key, &"get.key")?),
+            (Some(get), _) => KeyRange::owned_key(encoding.key(get.key, &"get.key")?).into(),
             (_, Some(range)) => range.into_request(encoding, &"range")?,
             (None, None) => unreachable!("exactly one of the two was sent"),
         };
@@ -158,7 +170,8 @@ impl ReadForm {
             encoding,
             ..Self::default()
         };
-        let get = RangeRequest { revision, serializable, ..RangeRequest::get(request.key.clone()) };
+        let get =
+            RangeRequest { key: request.key.clone(), revision, serializable, ..RangeRequest::default() };
         if *request == get {
             let get = GetForm { key: encoding.encode(&request.key, &"get.key")? };
             return Ok(Self { get: Some(get), ..form });
@@ -184,8 +197,10 @@ impl RangeForm {
                 let problem = "cannot combine prefix with start or end";
                 return Err(FormError::field(at, problem));
             }
-            Some(prefix) => KeyRange::prefix(encoding.decode(prefix, &format_args!("{at}.prefix"))?),
-            None => KeyRange::span(bytes(self.start, "start")?.unwrap_or_default(), bytes(self.end, "end")?),
+            Some(prefix) => KeyRange::owned_prefix(encoding.decode(prefix, &format_args!("{at}.prefix"))?),
+            None => {
+                KeyRange::owned_span(bytes(self.start, "start")?.unwrap_or_default(), bytes(self.end, "end")?)
+            }
         };
         // Caps the limit at `RANGE_MAX_KEYS`, the size of one page. The client can fetch the rest, because
         // the reply says whether more keys follow.

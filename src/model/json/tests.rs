@@ -30,7 +30,7 @@ fn any_number() -> impl Strategy<Value = i64> {
 fn any_span() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         any_bytes().prop_map(KeyRange::prefix),
-        (any_bytes(), option::of(any_bytes())).prop_map(|(start, end)| KeyRange::span(start, end)),
+        (any_bytes(), option::of(any_bytes())).prop_map(|(start, end)| KeyRange::owned_span(start, end)),
     ]
 }
 
@@ -147,7 +147,7 @@ proptest! {
 
     #[test]
     fn text_stands_as_it_is(text in "\\PC{1,20}") {
-        let request = Request::all(vec![PutRequest::new(text.clone(), text.clone()).into()]);
+        let request = Request::all(vec![PutRequest::new(&text, text.clone()).into()]);
         let form = WriteForm::from_request(&request, Encoding::Utf8).unwrap();
         let OpForm::Put(put) = &form.txn.as_ref().unwrap().success[0] else { panic!("not a put") };
         prop_assert_eq!(&put.value, &text);

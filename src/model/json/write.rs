@@ -249,12 +249,12 @@ impl WriteForm {
         let encoding = self.encoding;
         let op: Op = if let Some(PutForm { key, value, lease }) = self.put {
             let (key, value) = (encoding.key(key, &"put.key")?, encoding.value(value, &"put.value")?);
-            PutRequest { lease: lease.map_or(0, u64::cast_signed), ..PutRequest::new(key, value) }.into()
+            PutRequest { lease: lease.map_or(0, u64::cast_signed), ..PutRequest::owned(key, value) }.into()
         } else if let Some(GetForm { key }) = self.delete {
-            DeleteRangeRequest::from(KeyRange::key(encoding.key(key, &"delete.key")?)).into()
+            DeleteRangeRequest::from(KeyRange::owned_key(encoding.key(key, &"delete.key")?)).into()
         } else if let Some(PrefixForm { prefix }) = self.delete_prefix {
             let prefix = encoding.decode(prefix, &"delete_prefix.prefix")?;
-            DeleteRangeRequest::from(KeyRange::prefix(prefix)).into()
+            DeleteRangeRequest::from(KeyRange::owned_prefix(prefix)).into()
         } else if let Some(set_multi) = self.set_multi {
             TxnRequest { success: set_multi.into_ops(encoding)?, ..TxnRequest::default() }.into()
         } else if let Some(txn) = self.txn {
@@ -400,7 +400,7 @@ impl CompareForm {
             CompareOp::Greater => CompareResult::Greater,
             CompareOp::Less => CompareResult::Less,
         };
-        Ok(Compare::new(key, result, operand))
+        Ok(Compare::owned(key, result, operand))
     }
 
     fn new(compare: &Compare, encoding: Encoding) -> Result<Self, FormError> {
@@ -459,19 +459,19 @@ impl OpForm {
                 let value = encoding.value(form.value, &format_args!("{at}.value"))?;
                 PutRequest {
                     lease: form.lease.map_or(0, u64::cast_signed),
-                    ..PutRequest::new(key(form.key)?, value)
+                    ..PutRequest::owned(key(form.key)?, value)
                 }
                 .into()
             }
-            Self::Delete(form) => delete(KeyRange::key(key(form.key)?)),
+            Self::Delete(form) => delete(KeyRange::owned_key(key(form.key)?)),
             Self::DeletePrefix(form) => {
-                delete(KeyRange::prefix(encoding.decode(form.prefix, &format_args!("{at}.prefix"))?))
+                delete(KeyRange::owned_prefix(encoding.decode(form.prefix, &format_args!("{at}.prefix"))?))
             }
             Self::DeleteRange(DeleteRangeForm { start, end }) => {
                 let form = RangeForm { start: Some(start), end, ..RangeForm::default() };
                 delete(form.into_request(encoding, at)?.range())
             }
-            Self::Get(form) => RangeRequest::get(key(form.key)?).into(),
+            Self::Get(form) => RangeRequest::from(KeyRange::owned_key(key(form.key)?)).into(),
             Self::Range(form) => form.into_request(encoding, at)?.into(),
         })
     }
@@ -495,7 +495,7 @@ impl OpForm {
                 let RangeForm { start, end, .. } = RangeForm::new(&delete.range().into(), encoding)?;
                 Self::DeleteRange(DeleteRangeForm { start: start.unwrap_or_default(), end })
             }
-            Some(OneOf::RequestRange(range)) if *range == RangeRequest::get(range.key.clone()) => {
+            Some(OneOf::RequestRange(range)) if *range == KeyRange::owned_key(range.key.clone()).into() => {
                 Self::Get(GetForm { key: encoding.encode(&range.key, &"get.key")? })
             }
             Some(OneOf::RequestRange(range)) if range.at_revision().is_some() => {

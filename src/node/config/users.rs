@@ -122,7 +122,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         }
     }
     for (name, role) in roles {
-        let checked = role.prefixes().try_for_each(|prefix| KeyRange::prefix(prefix.clone()).validate());
+        let checked = role.prefixes().try_for_each(|prefix| KeyRange::prefix(prefix).validate());
         checked.map_err(|error| {
             loaded.refused("roles", format!("the role {name} has an invalid prefix: {error}"))
         })?;

@@ -11,8 +11,8 @@ use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    DeleteRangeRequest, DeleteRangeResponse, KvError, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    Request, ResponseHeader, ResponseOp, Revision, TxnRequest, TxnResponse, reply,
+    DeleteRangeRequest, DeleteRangeResponse, KeyRange, KvError, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, Request, ResponseHeader, ResponseOp, Revision, TxnRequest, TxnResponse, reply,
 };
 
 use super::budget::Budget;
@@ -162,7 +162,7 @@ impl Applier<'_> {
         let may_defer = put.prev_kv && context.inline.is_some();
         if may_defer {
             let RangeResponse { header, mut kvs, .. } =
-                self.range(&RangeRequest::get(put.key.clone()), context)?;
+                self.range(&KeyRange::owned_key(put.key.clone()).into(), context)?;
             response = PutResponse { header, prev_kv: kvs.pop() };
         }
         let returns = put.prev_kv && !may_defer;

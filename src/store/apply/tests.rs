@@ -50,11 +50,11 @@ pub(crate) fn key(key: &str) -> Bytes {
 }
 
 pub(crate) fn put_op(k: &str, v: &str) -> RequestOp {
-    PutRequest::new(k.to_owned(), v.to_owned()).into()
+    PutRequest::new(k, v.to_owned()).into()
 }
 
 pub(crate) fn put(k: &str, v: &str) -> Request {
-    Request::put(k.to_owned(), v.to_owned())
+    Request::put(k, v.to_owned())
 }
 
 fn delete_op(k: &str) -> RequestOp {
@@ -250,7 +250,7 @@ fn delete_of_more_than_one_write_deletes_is_refused() {
     applier.finish();
     let error = apply(&mut tables, &Request::delete(prefix("k"))).unwrap_err();
     assert_eq!(error.code(), "deletes_too_much");
-    let most = KeyRange::span("k000001", None);
+    let most = KeyRange::starting_at("k000001");
     assert_eq!(deleted(&apply(&mut tables, &Request::delete(most)).unwrap()), (total - 1) as i64);
 }
 
@@ -323,7 +323,7 @@ fn read_limit_and_empty_spans() {
     let request = RangeRequest { limit: 2, ..RangeRequest::from(prefix("")) };
     let (_, reply) = crate::mvcc::listing::read(&tables, &request).unwrap().unwrap();
     assert_eq!((reply.kvs.len(), reply.more), (2, true));
-    let span = |start: &'static str, end: &'static str| KeyRange::span(start, Some(end.into()));
+    let span = |start: &'static str, end: &'static str| KeyRange::span(start, end);
     assert_eq!(read_at(&tables, span("a", "c"), None).unwrap().kvs.len(), 2);
     assert!(read_at(&tables, span("c", "a"), None).unwrap().kvs.is_empty());
     assert!(read_at(&tables, span("c", "a"), Some(1)).unwrap().kvs.is_empty());

@@ -290,7 +290,7 @@ mod tests {
         prop_oneof![
             key().prop_map(KeyRange::key),
             key().prop_map(KeyRange::prefix),
-            (key(), key()).prop_map(|(from, to)| KeyRange::span(from, Some(to.into()))),
+            (key(), key()).prop_map(|(from, to)| KeyRange::span(from, to)),
             Just(KeyRange::all()),
         ]
     }

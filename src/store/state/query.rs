@@ -8,7 +8,7 @@
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    KeyValue, KvError, RangeRequest, RangeResponse, ResponseOp, Revision, TxnRequest, TxnResponse,
+    KeyRange, KeyValue, KvError, RangeRequest, RangeResponse, ResponseOp, Revision, TxnRequest, TxnResponse,
 };
 
 use crate::apply::{self, Failure};
@@ -193,7 +193,7 @@ impl FirstStep<'_> {
                 (range.clone(), ran.header.take(), 0)
             }
             (OneOf::RequestPut(put), Response::ResponsePut(ran)) => {
-                (RangeRequest::get(put.key.clone()), ran.header.take(), 1)
+                (KeyRange::owned_key(put.key.clone()).into(), ran.header.take(), 1)
             }
             (OneOf::RequestDeleteRange(delete), Response::ResponseDeleteRange(ran)) => {
                 let deleted = u32::try_from(ran.deleted).expect("a write's changes are numbered in 32 bits");

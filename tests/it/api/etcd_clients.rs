@@ -72,12 +72,20 @@ async fn watches_tell_every_write_once_and_in_order_while_leaders_die() {
     }
 }
 
+/// Takes a lock as `aspen lock` does, so that its lease is renewed only while `lost` is awaited.
+async fn hold(client: &aspen_client::KvClient, name: &str, ttl_s: u64) -> aspen_client::Held {
+    let (value, mut lease) = (bytes::Bytes::new(), None);
+    let held =
+        client.hold_or_resume(name.as_bytes(), &value, ttl_s, &mut lease, std::future::pending()).await;
+    held.unwrap().unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_outlives_leaders_while_it_is_renewed_and_ends_soon_when_it_is_not() {
     let mut cluster = Cluster::start(3, &[]).await;
     let client = cluster.client();
     let ttl = Duration::from_secs(6);
-    let mut held = client.hold("office", "me", ttl.as_secs()).await.unwrap();
+    let mut held = hold(&client, "office", ttl.as_secs()).await;
     let key = held.key.clone();
     let (kills_are_over, after_kills) = tokio::sync::oneshot::channel();
     let keeps = tokio::spawn(async move {
@@ -93,15 +101,14 @@ async fn a_lease_outlives_leaders_while_it_is_renewed_and_ends_soon_when_it_is_n
     for _ in 0..2 {
         let leader = cluster.leader().await;
         cluster.nodes[leader].kill();
-        assert!(client.get(key.clone()).await.unwrap().is_some(), "the next leader begins its time anew");
+        assert!(client.get(&key).await.unwrap().is_some(), "the next leader begins its time anew");
         // Otherwise the next kill would leave no majority until this node has started.
         cluster.nodes[leader].start_serving();
     }
     kills_are_over.send(()).ok();
     let given_up_at = keeps.await.unwrap();
-    assert!(client.get(key.clone()).await.unwrap().is_some());
-    eventually("the key ends with its lease", async || client.get(key.clone()).await.unwrap().is_none())
-        .await;
+    assert!(client.get(&key).await.unwrap().is_some());
+    eventually("the key ends with its lease", async || client.get(&key).await.unwrap().is_none()).await;
     let lived = given_up_at.elapsed();
     // It was renewed up to a third of its time before.
     assert!(lived >= ttl * 2 / 3, "it ended after {lived:?}");
@@ -112,10 +119,10 @@ async fn a_lease_outlives_leaders_while_it_is_renewed_and_ends_soon_when_it_is_n
 async fn a_lock_passes_on_when_its_holder_lets_go_or_is_gone() {
     let cluster = Cluster::start(1, &[]).await;
     let client = cluster.client();
-    let first = client.hold("lock", "1", 60).await.unwrap();
+    let first = client.lock("lock", 60).await.unwrap();
     let second = {
         let client = client.clone();
-        tokio::spawn(async move { client.hold("lock", "2", 2).await })
+        tokio::spawn(async move { hold(&client, "lock", 2).await })
     };
     eventually("two stand in the queue", async || {
         client.range(KeyRange::prefix("lock/")).await.unwrap().range.kvs.len() == 2
@@ -123,12 +130,11 @@ async fn a_lock_passes_on_when_its_holder_lets_go_or_is_gone() {
     .await;
     assert!(!second.is_finished());
     first.release().await.unwrap();
-    let second = second.await.unwrap().unwrap();
-    assert!(second.proclaim("still me").await.unwrap());
+    let second = second.await.unwrap();
     // Nobody renews its lease.
-    let third = tokio::time::timeout(PATIENCE, client.hold("lock", "3", 60)).await;
-    third.expect("the lock passes on").unwrap();
-    assert!(!second.proclaim("too late").await.unwrap_or(false));
+    let third = tokio::time::timeout(PATIENCE, client.lock("lock", 60)).await;
+    assert!(third.expect("the lock passes on").unwrap().token() > second.created);
+    assert_eq!(client.get(&second.key).await.unwrap(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

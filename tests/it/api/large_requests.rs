@@ -394,7 +394,7 @@ async fn key_or_value_may_fill_a_request_and_more_is_refused_as_etcd_does() {
     let (_dir, _node, client) = single(&[]).await;
     let most = limits::REQUEST_MAX_BYTES - 16;
     let long_key = value(1, most);
-    for fills in [PutRequest::new(long_key.clone(), ""), PutRequest::new("k", value(2, most))] {
+    for fills in [PutRequest::new(&long_key, ""), PutRequest::new("k", value(2, most))] {
         put(&client, &fills).await.unwrap();
         assert!(range(&client, &RangeRequest::get(fills.key)).await.kvs[0].value == fills.value);
     }
@@ -404,7 +404,7 @@ async fn key_or_value_may_fill_a_request_and_more_is_refused_as_etcd_does() {
     let created = WatchResponse::decode(first.into_data().unwrap().slice(5..)).unwrap();
     assert!(created.created && !created.canceled, "{created:?}");
 
-    let keep = |key: &Bytes| PutRequest { ignore_value: true, ..PutRequest::new(key.clone(), "") }.into();
+    let keep = |key: &Bytes| PutRequest { ignore_value: true, ..PutRequest::new(key, "") }.into();
     put(&client, &PutRequest::new("l", value(3, most))).await.unwrap();
     txn(&client, &all_of(["k".into(), "l".into()].iter().map(keep).collect())).await.unwrap();
 

@@ -59,15 +59,14 @@ async fn client_of_a_follower(cluster: &Cluster) -> (KvClient, usize) {
 async fn call_that_is_cancelled_at_any_await_leaves_no_key_and_no_lease() {
     let cluster = Cluster::start(1, &[]).await;
     let client = cluster.client();
-    let holder = client.hold("lock", "", LONG_TTL_S).await.unwrap();
+    let holder = client.lock("lock", LONG_TTL_S).await.unwrap();
+    let leases = client.leases().await.unwrap();
     for polls in 1..=10 {
-        cancel_after(polls, client.hold("lock", "", LONG_TTL_S)).await;
-        cancel_after(polls, client.hold_unless("lock", "", LONG_TTL_S, pending())).await;
-        cancel_after(polls, client.hold_unless("lock", "", LONG_TTL_S, async {})).await;
+        cancel_after(polls, client.try_lock("lock", LONG_TTL_S)).await;
         cancel_after(polls, client.lock("lock", LONG_TTL_S)).await;
         cancel_after(polls, client.keep_lease(LONG_TTL_S)).await;
         cancel_after(polls, client.register("lock/registered", "", LONG_TTL_S)).await;
-        await_leases(&client, &[holder.lease()]).await;
+        await_leases(&client, &leases).await;
     }
     assert_eq!(queue(&client).await.len(), 1);
     holder.release().await.unwrap();
@@ -86,7 +85,7 @@ async fn cancelled_hold_or_resume_keeps_its_place() {
         () = eventually("the waiter queues", async || queue(&client).await.len() == 2) => {}
     }
     holder.release().await.unwrap();
-    let place = client.holder(b"lock").await.unwrap().unwrap();
+    let place = client.holder("lock").await.unwrap().unwrap();
     let resumed = in_time(client.hold_or_resume(b"lock", &value, LONG_TTL_S, &mut lease, pending())).await;
     assert_eq!(resumed.unwrap().unwrap().created, Revision::from(place.create_revision));
 }
@@ -96,7 +95,9 @@ async fn held_lock_whose_lost_is_always_cancelled_survives_a_paused_member_and_s
     let cluster = Cluster::start(3, &[]).await;
     let (client, follower) = client_of_a_follower(&cluster).await;
     let other = cluster.nodes[(follower + 1) % 3].client();
-    let mut held = client.hold("lock", "", FAILOVER_TTL_S).await.unwrap();
+    let (value, mut lease) = (Bytes::new(), None);
+    let held = client.hold_or_resume(b"lock", &value, FAILOVER_TTL_S, &mut lease, pending()).await;
+    let mut held = held.unwrap().unwrap();
     let (key, first_end) = (held.key.clone(), held.ends_at());
     cluster.nodes[follower].signal("STOP");
     while tokio::time::Instant::now() < first_end + Duration::from_secs(2) {
@@ -113,17 +114,6 @@ async fn held_lock_whose_lost_is_always_cancelled_survives_a_paused_member_and_s
         }
     });
     assert_eq!(reason.await.code(), "out_of_queue");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn held_lock_expires_unless_lost_is_awaited_and_outlives_its_guard() {
-    let cluster = Cluster::start(1, &[]).await;
-    let client = cluster.client();
-    let dropped = client.hold("other", "", LONG_TTL_S).await.unwrap().lease();
-    let mut held = client.hold("lock", "", SHORT_TTL_S).await.unwrap();
-    assert!(held.lost().now_or_never().is_none());
-    await_leases(&client, &[dropped]).await;
-    assert!(in_time(held.lost()).await.is_unavailable());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,14 +208,14 @@ async fn revocation_is_reported_and_ends_the_fenced_writes() {
     lock.write(moved).await.unwrap();
     client.revoke_lease(queue(&client).await[0].lease.cast_unsigned()).await.unwrap();
     let reason = in_time(lock.lost()).await;
-    assert!(matches!(&reason, ClientError::OutOfQueue { key } if key == lock.key()), "{reason}");
+    assert!(matches!(&reason, ClientError::OutOfQueue { key, .. } if key == lock.key()), "{reason}");
     assert_eq!(lock.put("key", "lost").await.unwrap_err().code(), "out_of_queue");
     assert_eq!(lock.proclaim("lost").await.unwrap_err().code(), "out_of_queue");
     assert_eq!(client.get("key").await.unwrap().unwrap().value, "held");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_shares_its_queue_with_hold_and_with_the_locks_of_etcd() {
+async fn leadership_shares_its_queue_with_the_locks_of_etcd() {
     let cluster = Cluster::start(1, &[]).await;
     let (client, node) = (cluster.client(), &cluster.nodes[0]);
     let lease = client.grant_lease(LONG_TTL_S, None).await.unwrap().lease;
@@ -238,7 +228,8 @@ async fn leadership_shares_its_queue_with_hold_and_with_the_locks_of_etcd() {
     client.revoke_lease(lease).await.unwrap();
     let second = in_time(second).await.unwrap().unwrap();
     second.proclaim("still second").await.unwrap();
-    let holder = client.hold_unless("lock", "", LONG_TTL_S, async {}).await.unwrap().err().unwrap();
+    assert!(client.try_lock("lock", LONG_TTL_S).await.unwrap().is_none());
+    let holder = client.holder("lock").await.unwrap().unwrap();
     assert_eq!((&*holder.key, &*holder.value), (second.key(), &b"still second"[..]));
     assert_eq!(Revision::from(holder.create_revision), second.token());
     second.release().await.unwrap();
@@ -279,7 +270,7 @@ fn dropped_handles_revoke_their_leases_from_any_thread_and_need_no_runtime() {
     runtime.block_on(await_leases(&client, &[]));
 
     let handles = runtime.block_on(Box::pin(make()));
-    let mut waiter = Box::pin(client.hold("lock", "", LONG_TTL_S));
+    let mut waiter = Box::pin(client.lock("lock", LONG_TTL_S));
     let queued = eventually("the waiter queues", async || queue(&client).await.len() == 2);
     runtime.block_on(futures::future::select(&mut waiter, Box::pin(queued)));
     drop(runtime);
@@ -311,7 +302,7 @@ async fn restore_brings_back_no_earlier_holder_of_a_lock() {
     untouched.proclaim("b").await.unwrap();
     untouched.put("before", "").await.unwrap();
     aspen(&["backup"]);
-    client.delete(earlier.key().to_vec()).await.unwrap();
+    client.delete(earlier.key()).await.unwrap();
     let later = client.lock("lock", LONG_TTL_S).await.unwrap();
 
     aspen(&["restore", "--replace"]);

@@ -134,7 +134,7 @@ async fn fill(node: &Node, count: usize, value: &str) -> (Vec<String>, i64) {
     let keys: Vec<String> = (0..count).map(|number| format!("big/{number:05}")).collect();
     let (client, mut revision) = (node.client(), 0);
     for keys in keys.chunks((1_000_000 / value.len()).clamp(1, 128)) {
-        let success = keys.iter().map(|key| PutRequest::new(key.clone(), value.to_owned()).into()).collect();
+        let success = keys.iter().map(|key| PutRequest::new(key, value.to_owned()).into()).collect();
         revision = client.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap().revision;
     }
     (keys, revision + 1)

@@ -54,10 +54,9 @@ enum Kind {
     Backup,
     Grant,
     Renewal,
-    Hold,
-    HoldUnless,
     NewWatch,
     NewMirror,
+    Create,
     Update,
     PutWithTtl,
     KeptLease,
@@ -66,7 +65,7 @@ enum Kind {
     Registration,
 }
 
-const KINDS: [Kind; 18] = {
+const KINDS: [Kind; 17] = {
     use Kind::*;
     [
         Put,
@@ -77,10 +76,9 @@ const KINDS: [Kind; 18] = {
         Backup,
         Grant,
         Renewal,
-        Hold,
-        HoldUnless,
         NewWatch,
         NewMirror,
+        Create,
         Update,
         PutWithTtl,
         KeptLease,
@@ -96,9 +94,9 @@ impl Kind {
         use Kind::*;
         match self {
             Put | Delete | Get | Grant | Renewal | NewWatch => IMPATIENT_MS,
-            RetriedPut | FencedPut | Registration => PATIENT_MS,
+            RetriedPut | Create | FencedPut | Registration => PATIENT_MS,
             // These take several steps, which a busy machine may never finish within a fixed short time.
-            Status | Backup | Hold | HoldUnless | NewMirror | Update | PutWithTtl | KeptLease | Lock => {
+            Status | Backup | NewMirror | Update | PutWithTtl | KeptLease | Lock => {
                 PATIENT_MS.min(IMPATIENT_MS + dropped * IMPATIENT_MS / 10)
             }
         }
@@ -138,21 +136,18 @@ impl Caller {
             match or_drop(&mut self.rng, wait_max_ms, call).await {
                 None => dropped += 1,
                 Some(Err(error)) => assert!(error.is_outage(), "{kind:?}: {error}"),
-                Some(Ok(held)) => {
+                Some(Ok(())) => {
                     successes += 1;
                     let is_put = matches!(
                         kind,
-                        Kind::Put | Kind::RetriedPut | Kind::Update | Kind::PutWithTtl | Kind::FencedPut
+                        Kind::Put
+                            | Kind::RetriedPut
+                            | Kind::Create
+                            | Kind::Update
+                            | Kind::PutWithTtl
+                            | Kind::FencedPut
                     );
                     written.extend(is_put.then_some(key));
-                    if let Some(lease) = held {
-                        // The lease is gone if an attempt without an answer has revoked it.
-                        let revoked = self.client.revoke_lease(lease).await;
-                        assert!(
-                            revoked.as_ref().err().is_none_or(|error| error.code() == "lease_not_found"),
-                            "{revoked:?}"
-                        );
-                    }
                 }
             }
         }
@@ -174,14 +169,14 @@ impl Caller {
     }
 }
 
-/// Makes one call. Returns the lease of a lock that the call has taken.
+/// Makes one call.
 async fn call(
     client: &KvClient,
     kind: Kind,
     key: Bytes,
     lock: String,
     lease: u64,
-) -> Result<Option<u64>, ClientError> {
+) -> Result<(), ClientError> {
     match kind {
         Kind::Put | Kind::RetriedPut => _ = client.put(key, "").await?,
         Kind::Delete => _ = client.delete_prefix(key).await?,
@@ -193,11 +188,7 @@ async fn call(
         }
         Kind::Grant => _ = client.grant_lease(QUEUE_TTL_S, None).await?,
         Kind::Renewal => _ = client.renew_lease(lease).await?,
-        Kind::Hold => return Ok(Some(client.hold(lock, "", QUEUE_TTL_S).await?.lease())),
-        Kind::HoldUnless => {
-            let held = client.hold_unless(lock, "", QUEUE_TTL_S, std::future::pending()).await?;
-            return Ok(Some(held.expect("the wait is never given up").lease()));
-        }
+        Kind::Create => _ = client.create(key, "").await?,
         Kind::NewWatch => client.watch(&KeyRange::key(key), None)?.started().await?,
         Kind::NewMirror => _ = client.mirror(key).await?,
         // The change is made whatever the key holds, so a second attempt would raise the key's version.
@@ -214,12 +205,12 @@ async fn call(
             client.register([b"registered/", &key[..]].concat(), "", QUEUE_TTL_S).await?.deregister().await?;
         }
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Lists the keys with a prefix at `revision`, in the order in which they were written.
 async fn list(client: &KvClient, prefix: &str, revision: Revision) -> Vec<KeyValue> {
-    let (mut range, mut all) = (KeyRange::prefix(prefix.to_owned()), Vec::new());
+    let (mut range, mut all) = (KeyRange::prefix(prefix), Vec::new());
     loop {
         let page = client.read_at(range.clone().into(), revision).await.unwrap().range;
         all.extend(page.kvs);
@@ -242,14 +233,17 @@ async fn run_beside(fault: Fault, cluster: &mut Cluster, hosts: &Hosts, rng: &mu
 
     let lease = others.grant_lease(QUEUE_TTL_S, None).await.unwrap().lease;
     let (watcher, mut holder) = (new_caller(), new_caller());
-    let mut watch = watcher.client.watch(&KeyRange::prefix(prefix.clone()), None).unwrap();
+    let mut watch = watcher.client.watch(&KeyRange::prefix(&prefix), None).unwrap();
     watch.started().await.unwrap();
     let mut mirror = client_of(addresses).mirror(&prefix).await.unwrap();
     let callers = KINDS.map(|kind| (kind, new_caller()));
     for (_, caller) in &callers {
         caller.client.get("connect").await.unwrap();
     }
-    let mut held = holder.client.hold(format!("held/{fault:?}"), "", HELD_TTL_S).await.unwrap();
+    let (name, value, mut own) = (format!("held/{fault:?}"), Bytes::new(), None);
+    let held =
+        holder.client.hold_or_resume(name.as_bytes(), &value, HELD_TTL_S, &mut own, std::future::pending());
+    let mut held = held.await.unwrap().unwrap();
 
     let host = hosts.iter().nth(victim).unwrap();
     match fault {
@@ -259,7 +253,7 @@ async fn run_beside(fault: Fault, cluster: &mut Cluster, hosts: &Hosts, rng: &mu
     }
     let calls = async {
         let written = join_all(callers.map(|(kind, caller)| caller.repeat(kind, &prefix, lease))).await;
-        (written.concat(), Revision::from(others.put(last.clone(), "").await.unwrap().revision))
+        (written.concat(), Revision::from(others.put(&last, "").await.unwrap().revision))
     };
     let renewal = async {
         let first_end = held.ends_at();

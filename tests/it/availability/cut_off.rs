@@ -202,7 +202,7 @@ async fn a_call_that_has_begun_is_never_sent_elsewhere() {
     let puts = (0..30).map(|number| async move {
         tokio::time::sleep(Duration::from_millis(200 * number)).await;
         let key = format!("key{number}");
-        (call(addr, PUT, PutRequest::new(key.clone(), "value")).await, key)
+        (call(addr, PUT, PutRequest::new(&key, "value")).await, key)
     });
     let puts = futures::future::join_all(puts).await;
 

@@ -116,10 +116,7 @@ async fn a_removed_member_sends_clients_elsewhere_and_ends_their_streams() {
     let puts = (0..20).map(async |number| {
         tokio::time::sleep(std::time::Duration::from_millis(100 * number)).await;
         let key = format!("key{number}");
-        (
-            status(begin_with(addr, PUT, PutRequest::new(key.clone(), "value"), GO_WITH_LEADER).await).await,
-            key,
-        )
+        (status(begin_with(addr, PUT, PutRequest::new(&key, "value"), GO_WITH_LEADER).await).await, key)
     });
     for (status, key) in join_all(puts).await {
         match status.as_str() {

@@ -74,7 +74,7 @@ async fn content(client: &KvClient) -> BTreeMap<String, Bytes> {
     let mut found = BTreeMap::new();
     let mut start = Bytes::new();
     loop {
-        let page = client.range(KeyRange::span(start, None)).await.expect("the cluster serves").range;
+        let page = client.range(KeyRange::starting_at(start)).await.expect("the cluster serves").range;
         for kv in &page.kvs {
             let name = String::from_utf8(kv.key.to_vec()).expect("the keys are text");
             found.insert(name, kv.value.clone());

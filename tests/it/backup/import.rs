@@ -102,7 +102,7 @@ async fn import_keeps_leases_while_it_lasts_and_ends_with_the_last_change() {
     }
     source.put("last", "v").await.unwrap();
     let import = Import::start(old.nodes[0].http(), &new.nodes[0]);
-    let is_there = async |key: &str| client.get(key.to_owned()).await.unwrap().is_some();
+    let is_there = async |key: &str| client.get(key).await.unwrap().is_some();
     import.follows().await;
 
     println!("an import that takes longer than a lease lives");
@@ -144,7 +144,7 @@ async fn import_misses_no_key_at_the_borders_of_its_ranges() {
         keys.extend(longest.clone());
     }
     for keys in keys.chunks(128) {
-        let success = keys.iter().map(|key| PutRequest::new(key.clone(), "v").into()).collect();
+        let success = keys.iter().map(|key| PutRequest::new(key, "v").into()).collect();
         old.client().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     }
     let (status, said) = Import::with_flags(old.nodes[0].http(), &new.nodes[0], &["--once"]).ended();

@@ -112,7 +112,7 @@ impl<'a> Scene<'a> {
 
     /// The index of the copy that leads.
     async fn leading_copy(&self) -> Option<usize> {
-        let holder = self.client.holder(b"/app/leader").await.unwrap()?;
+        let holder = self.client.holder("/app/leader").await.unwrap()?;
         self.copies.iter().position(|copy| holder.value == copy.name)
     }
 

@@ -46,7 +46,6 @@ async fn a_stop_awaits_each_kind_of_revocation_and_starts_none() {
     let builder = Builder::on_disk(dir.path());
     let mut node = serving(builder.clone()).await;
     let working = node.client().lock("working", TTL_S).await.unwrap();
-    drop(node.client().hold("held", "", TTL_S).await.unwrap());
     for kind in ["lock", "lease", "registration"] {
         let client = node.client();
         match kind {
@@ -58,10 +57,9 @@ async fn a_stop_awaits_each_kind_of_revocation_and_starts_none() {
         assert!(node.stop().now_or_never().is_none());
         in_time(node.ended()).await.unwrap();
         node = serving(builder.clone()).await;
-        assert_eq!(node.client().leases().await.unwrap().len(), 2, "after a dropped {kind}");
+        assert_eq!(node.client().leases().await.unwrap().len(), 1, "after a dropped {kind}");
     }
-    assert_eq!(node.client().holder(b"working").await.unwrap().unwrap().key, working.key());
-    assert!(node.client().holder(b"held").await.unwrap().is_some());
+    assert_eq!(node.client().holder("working").await.unwrap().unwrap().key, working.key());
     stop(&node).await;
 }
 

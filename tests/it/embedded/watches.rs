@@ -32,11 +32,11 @@ async fn six_hundred_watches_fit_the_defaults_and_the_usual_limit_on_open_files(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn surplus_watches_are_refused_and_announced_while_locks_and_writes_go_on() {
+async fn surplus_watches_are_refused_and_announced_while_leases_and_writes_go_on() {
     let dir = tempfile::tempdir().unwrap();
     let node = serving(Builder::on_disk(dir.path().join("data")).set("memory_limit_bytes", 96 << 20)).await;
     let client = node.client();
-    let held = client.hold("leader", "", 600).await.unwrap();
+    let lease = client.keep_lease(600).await.unwrap();
 
     let mut watches = watch_users(client, 420);
     let warns = async || {
@@ -52,8 +52,8 @@ async fn surplus_watches_are_refused_and_announced_while_locks_and_writes_go_on(
     // Each of these concurrent calls needs a connection of its own.
     let puts = (0..8).map(|number| client.put(format!("key/{number}"), "value"));
     futures::future::try_join_all(puts).await.unwrap();
-    client.renew_lease(held.lease()).await.unwrap();
-    held.release().await.unwrap();
+    client.renew_lease(lease.id()).await.unwrap();
+    lease.revoke().await.unwrap();
 
     drop(watches);
     eventually("the warning ends", async || !warns().await).await;

@@ -63,7 +63,7 @@ async fn three_nodes_become_a_cluster_over_a_relay_of_their_own_with_the_setting
     for (index, node) in nodes.iter().enumerate() {
         let key = Bytes::from(format!("from-{}", node.id));
         let value = Bytes::from_static(b"over a relay");
-        node.client().put(key.clone(), value.clone()).await.expect("a write is forwarded");
+        node.client().put(&key, value.clone()).await.expect("a write is forwarded");
         let read = nodes[(index + 1) % nodes.len()].client().get(key).await.expect("a read is served");
         assert_eq!(read.map(|found| found.value), Some(value));
     }

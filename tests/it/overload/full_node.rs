@@ -27,9 +27,10 @@ async fn full_node_warns_first_and_keeps_serving_the_holder_of_a_lock() {
     let mut node = Node::new(1, dir.path(), &[]).with_launcher(&["prlimit", "--nofile=400"]);
     node.start_serving();
     let connected = Grpc::connect(node.http()).await;
-    let mut held = node.client().hold("lock", "", 600).await.unwrap();
-    let (key, lease) = (held.key.clone(), held.lease());
-    let lost = tokio::spawn(async move { held.lost().await });
+    let client = node.client();
+    let lock = client.lock("lock", 600).await.unwrap();
+    let (key, lease) = (lock.key().to_vec(), client.leases().await.unwrap()[0]);
+    let lost = tokio::spawn(async move { lock.lost().await });
     eventually("the holder watches its key", async || node.figure("aspen_watchers") > 0.5).await;
     assert!(!node.get("/doctor").body.contains("_run_out"));
 

@@ -118,7 +118,7 @@ async fn smallest_node_lists_more_keys_of_a_lease_over_grpc_than_as_json() {
     client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).await.unwrap();
     let attach = async |keys: &[String]| {
         for batch in keys.chunks(100) {
-            let put = |key: &String| PutRequest { lease: 1, ..PutRequest::new(key.clone(), "") }.into();
+            let put = |key: &String| PutRequest { lease: 1, ..PutRequest::new(key, "") }.into();
             let txn = TxnRequest { success: batch.iter().map(put).collect(), ..TxnRequest::default() };
             client.call::<TxnResponse>("KV/Txn", &txn).await.unwrap();
         }

@@ -189,7 +189,7 @@ impl Client {
         let pair = chance::between(0, PAIRS);
         let (began, _) = self.begin();
         let prefix = pair_key(pair, "");
-        let request = RangeRequest::from(KeyRange::prefix(Bytes::from(prefix.clone())));
+        let request = RangeRequest::from(KeyRange::prefix(&prefix));
         let Some(reply) = self.read(request).await else { return Ok(()) };
         let mut oracle = lock(&self.oracle);
         oracle.read(began, &reply)?;

@@ -74,8 +74,8 @@ pub(super) fn digests(declared: &Declared) -> Vec<u32> {
     }
     for (name, role) in &declared.roles {
         items.push(Item::Role(name));
-        items.extend(role.read.iter().map(|prefix| Item::Read(name, KeyRange::prefix(prefix.clone()))));
-        items.extend(role.write.iter().map(|prefix| Item::Write(name, KeyRange::prefix(prefix.clone()))));
+        items.extend(role.read.iter().map(|prefix| Item::Read(name, KeyRange::prefix(prefix))));
+        items.extend(role.write.iter().map(|prefix| Item::Write(name, KeyRange::prefix(prefix))));
     }
     items.iter().map(Item::digest).collect()
 }

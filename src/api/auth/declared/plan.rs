@@ -116,7 +116,7 @@ impl Plan {
             self.changes.push(Change::AddRole(AuthRoleAddRequest { name: name.to_owned() }));
         }
         for prefix in role.read.union(&role.write) {
-            let range = KeyRange::prefix(prefix.clone());
+            let range = KeyRange::prefix(prefix);
             let wanted = match (role.read.contains(prefix), role.write.contains(prefix)) {
                 (true, true) => Type::Readwrite,
                 (true, false) => Type::Read,

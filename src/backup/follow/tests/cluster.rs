@@ -115,10 +115,7 @@ impl Cluster {
         let (key, at) = (vec![key(revision)].into(), revision.cast_signed());
         let kv = KeyValue { key, create_revision: at, mod_revision: at, version: 1, ..KeyValue::default() };
         let kind = if is_delete(revision) { EventType::Delete } else { EventType::Put };
-        Changes {
-            revision: Revision(revision),
-            events: vec![Event { r#type: kind.into(), kv: Some(kv), prev_kv: None }],
-        }
+        Changes::new(Revision(revision), vec![Event { r#type: kind.into(), kv: Some(kv), prev_kv: None }])
     }
 
     pub(super) fn keys(&self, revision: u64) -> Keys {

@@ -105,7 +105,7 @@ fn txn(applier: &mut Applier<'_>, txn: &Txn) -> Result<WriteReply, Failure> {
     for op in if succeeded { &txn.success } else { &txn.failure } {
         results.push(match op {
             TxnOp::Put { key, value, .. } => {
-                applier.put(&PutRequest::new(key.clone(), value.clone()), &mut context)?;
+                applier.put(&PutRequest::owned(key.clone(), value.clone()), &mut context)?;
                 OpResult::Put
             }
             TxnOp::Delete { range } => {

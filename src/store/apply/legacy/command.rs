@@ -109,9 +109,9 @@ pub(crate) enum Keys {
 impl From<&Keys> for KeyRange {
     fn from(keys: &Keys) -> Self {
         match keys {
-            Keys::Key(key) => Self::key(key.clone()),
-            Keys::Prefix(prefix) => Self::prefix(prefix.clone()),
-            Keys::Span { start, end } => Self::span(start.clone(), end.clone()),
+            Keys::Key(key) => Self::owned_key(key.clone()),
+            Keys::Prefix(prefix) => Self::owned_prefix(prefix.clone()),
+            Keys::Span { start, end } => Self::owned_span(start.clone(), end.clone()),
         }
     }
 }

@@ -177,7 +177,7 @@ fn any_range() -> impl Strategy<Value = KeyRange> {
         3 => any_key().prop_map(KeyRange::key),
         2 => any_key().prop_map(KeyRange::prefix),
         1 => (any_key(), prop::option::of(any_key()))
-            .prop_map(|(start, end)| KeyRange::span(start, end.map(Bytes::from))),
+            .prop_map(|(start, end)| KeyRange::owned_span(start.into(), end.map(Bytes::from))),
         1 => Just(KeyRange::all()),
     ]
 }

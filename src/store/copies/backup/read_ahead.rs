@@ -23,7 +23,6 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use aspen_model::{KeyRange, Revision};
-use bytes::Bytes;
 
 use self::runs::Runs;
 use crate::copies::snapshot::files::TemporaryFile;
@@ -153,7 +152,7 @@ impl ReadAhead {
             self.ensure_space()?;
         }
         if self.next_rank >= self.listed_count {
-            let rest = KeyRange::span(Bytes::copy_from_slice(key), None);
+            let rest = KeyRange::starting_at(key);
             self.scan = Some(Scan::new(rest, ChangeId::after(revision)));
             (self.listed_count, self.next_rank) = (0, 0);
             self.wanted.clear();

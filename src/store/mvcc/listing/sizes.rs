@@ -54,7 +54,7 @@ impl SizeScan {
     pub fn new(prefix: &KeyName) -> Self {
         let (empty, mut reply) = (SizeForm::new(&prefix.bytes), DuReplyForm::default());
         reply.total = empty.clone();
-        let rest = Some(KeyRange::prefix(prefix.bytes.clone()));
+        let rest = Some(KeyRange::prefix(&prefix.bytes));
         Self { rest, paused: None, group: empty.clone(), ungrouped: empty, reply }
     }
 

@@ -19,7 +19,7 @@ fn name(number: usize) -> String {
 }
 
 fn span(from: usize, to: usize) -> KeyRange {
-    KeyRange::span(name(from), Some(name(to).into()))
+    KeyRange::span(name(from), name(to))
 }
 
 fn filled(keys: usize) -> TableWriter {

@@ -47,11 +47,8 @@ impl Pair {
     fn filled(seed: u64) -> Self {
         let mut pair = Self::new(THRESHOLD_BYTES, seed);
         pair.write(Request::new(LeaseGrantRequest { ttl: 60, id: 1 })).unwrap();
-        pair.write(put_all(|name| PutRequest {
-            lease: 1,
-            ..PutRequest::new(name.clone(), name.repeat(200))
-        }))
-        .unwrap();
+        pair.write(put_all(|name| PutRequest { lease: 1, ..PutRequest::new(&name, name.repeat(200)) }))
+            .unwrap();
         assert!(pair.state.state.checkpoint().unwrap());
         pair
     }

@@ -88,7 +88,7 @@ proptest! {
             let mut state = disk.open();
             let grant = Request::new(LeaseGrantRequest { ttl: 60, id: 1 });
             apply(&mut state, vec![entry(1, &grant)]).await;
-            let ranges = [KeyRange::all(), KeyRange::prefix("a"), KeyRange::key("b"), KeyRange::span("ab", Some("c".into()))];
+            let ranges = [KeyRange::all(), KeyRange::prefix("a"), KeyRange::key("b"), KeyRange::span("ab", "c")];
             let mut history = vec![Keys::new(), Keys::new()];
             let (mut stream, mut told, mut begun) = (state.reader().watch(), BTreeMap::new(), Vec::new());
             for (number, txn) in txns.iter().enumerate() {

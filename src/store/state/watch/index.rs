@@ -69,7 +69,7 @@ fn prefix_of(range: &KeyRange) -> Option<Bytes> {
     if *range == KeyRange::all() {
         return Some(Bytes::new());
     }
-    (*range == KeyRange::prefix(range.key.clone())).then(|| range.key.clone())
+    (*range == KeyRange::owned_prefix(range.key.clone())).then(|| range.key.clone())
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
         prop_oneof![
             key().prop_map(KeyRange::key),
             key().prop_map(KeyRange::prefix),
-            (key(), prop::option::of(key())).prop_map(|(from, to)| KeyRange::span(from, to)),
+            (key(), prop::option::of(key())).prop_map(|(from, to)| KeyRange::owned_span(from, to)),
             Just(KeyRange::all()),
         ]
     }

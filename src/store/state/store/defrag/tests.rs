@@ -84,7 +84,7 @@ impl Store {
             // Until then they are in memory, and take up nothing in the file.
             assert!(self.state().checkpoint().unwrap());
         }
-        let span = KeyRange::span(name(kept), None);
+        let span = KeyRange::starting_at(name(kept));
         self.apply(vec![Request::delete(span)]);
         let revision = self.state().summary().revision();
         let steps = usize::try_from(keys).unwrap() / COMPACT_STEP_MAX_RECORDS * 2 + 1;

@@ -61,7 +61,7 @@ impl Ledger {
     async fn try_write(&self, server: &Server) -> bool {
         let key = Bytes::from(format!("{PREFIX}{:016x}", random::<u64>()));
         let before = lock(&self.acknowledged).last_key_value().map_or(0, |(revision, _)| *revision);
-        let request = ClientRequest::Write(Request::put(key.clone(), Bytes::new()));
+        let request = ClientRequest::Write(Request::put(&key, Bytes::new()));
         let answer =
             self.cluster.network().ask_machine(server.machine.address(), &request, REQUEST_TIMEOUT).await;
         let Ok(ClientReply::Written(Ok(reply))) = answer else { return false };

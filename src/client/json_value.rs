@@ -1,0 +1,82 @@
+//! Converts a key's value from and to JSON.
+//!
+//! # Invariants
+//!
+//! No error quotes a value, which may be a secret. serde's messages do, so they are dropped here.
+
+use aspen_model::KeyValue;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::printable;
+
+/// Why a key's value cannot be converted from or to JSON. It never contains any part of the value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JsonError {
+    /// The stored value is not JSON.
+    #[error("the value of {} is not JSON (line {line}, column {column})", printable::bytes(.key))]
+    #[non_exhaustive]
+    Syntax {
+        /// The key.
+        key: Bytes,
+        /// The line of the mistake, from 1 on.
+        line: usize,
+        /// The column of the mistake, in bytes.
+        column: usize,
+    },
+    /// The stored value does not fit the type. For example, a field is missing or has another type.
+    #[error("the value of {} is no valid {type_name} (line {line}, column {column})", printable::bytes(.key))]
+    #[non_exhaustive]
+    Mismatch {
+        /// The key.
+        key: Bytes,
+        /// The name of the Rust type.
+        type_name: &'static str,
+        /// The line at which the mismatch was noticed, from 1 on, or 0 if serde does not know it.
+        line: usize,
+        /// The column in that line, in bytes.
+        column: usize,
+    },
+    /// The given value has no JSON form, so nothing was sent.
+    #[error("the {type_name} for the key {} cannot be encoded as JSON", printable::bytes(.key))]
+    #[non_exhaustive]
+    Unencodable {
+        /// The key.
+        key: Bytes,
+        /// The name of the Rust type.
+        type_name: &'static str,
+    },
+}
+
+impl JsonError {
+    pub(super) fn action(&self) -> &'static str {
+        match self {
+            Self::Syntax { .. } | Self::Mismatch { .. } => {
+                "correct the key's value, or read it as another type"
+            }
+            Self::Unencodable { .. } => {
+                "check the type's `Serialize`. In JSON, the keys of a map must be strings or numbers"
+            }
+        }
+    }
+}
+
+pub(super) fn decode<T: DeserializeOwned>(kv: &KeyValue) -> Result<T, JsonError> {
+    serde_json::from_slice(&kv.value).map_err(|error| {
+        let (key, line, column) = (kv.key.clone(), error.line(), error.column());
+        if error.is_data() {
+            JsonError::Mismatch { key, type_name: std::any::type_name::<T>(), line, column }
+        } else {
+            JsonError::Syntax { key, line, column }
+        }
+    })
+}
+
+pub(super) fn encode<T: Serialize + ?Sized>(key: &[u8], value: &T) -> Result<Vec<u8>, JsonError> {
+    serde_json::to_vec(value).map_err(|_| JsonError::Unencodable {
+        key: Bytes::copy_from_slice(key),
+        type_name: std::any::type_name::<T>(),
+    })
+}
