@@ -13,7 +13,7 @@
 use anyhow::{Context, ensure};
 use aspen_client::{Address, KvClient};
 use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, TxnRequest};
+use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, TxnRequest, next_key};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -46,6 +46,13 @@ pub async fn run(client: &KvClient) -> anyhow::Result<Vec<String>> {
     let count = client.get(counter).await?.context("it has been counted")?;
     said.push(format!("{} visitors, in {} writes", text(&count.value), count.version));
 
+    // A transaction can compare one key, and write another.
+    let is_busy = Compare::new(counter, CompareResult::Greater, TargetUnion::Version(2));
+    let success = vec![PutRequest::new(name, "main door").into()];
+    if client.txn(TxnRequest { compare: vec![is_busy], success, failure: Vec::new() }).await?.succeeded() {
+        said.push("the door has a new name".to_owned());
+    }
+
     let visitors: Vec<_> = (0..2_500).map(|number| (format!("visitor/{number:04}"), "here")).collect();
     // Each call is one write, all of whose keys have the same revision.
     for some in visitors.chunks(100) {
@@ -58,30 +65,28 @@ pub async fn run(client: &KvClient) -> anyhow::Result<Vec<String>> {
 }
 
 /// Adds one to a number, whoever else does the same: it is only written if it is still what was read.
-async fn count_one(client: &KvClient, counter: &'static str) -> anyhow::Result<()> {
+async fn count_one(client: &KvClient, counter: &str) -> anyhow::Result<()> {
     loop {
-        let found = client.get(counter).await?;
-        // A key that is not there was changed at revision 0.
-        let changed_at = found.as_ref().map_or(0, |kv| kv.mod_revision);
-        let count: u64 = found.map_or(Ok(0), |kv| text(&kv.value).parse())?;
-        let is_unchanged = Compare::new(counter, CompareResult::Equal, TargetUnion::ModRevision(changed_at));
-        let next = PutRequest::new(counter, (count + 1).to_string()).into();
-        let txn = TxnRequest { compare: vec![is_unchanged], success: vec![next], failure: vec![] };
-        // An error whose outcome is unknown ends this: counting again might count twice.
-        if client.txn(txn).await?.succeeded() {
-            return Ok(());
+        let written = match client.get_json::<u64>(counter).await? {
+            Some(old) => client.put_json_if_unchanged(counter, &(old.value + 1), old.mod_revision).await,
+            None => client.create_json(counter, &1).await,
+        };
+        match written {
+            Err(error) if error.is_conflict() => {}
+            // An error whose outcome is unknown ends this: counting again might count twice.
+            written => return Ok(written.map(drop)?),
         }
     }
 }
 
 /// All keys with a prefix. A page has a bounded number of keys, so the next one begins behind its last.
-async fn all(client: &KvClient, prefix: &'static str) -> anyhow::Result<Vec<KeyValue>> {
+async fn all(client: &KvClient, prefix: &str) -> anyhow::Result<Vec<KeyValue>> {
     let (mut found, mut range) = (Vec::new(), KeyRange::prefix(prefix));
     loop {
         let page = client.range(range.clone()).await?;
         found.extend(page.range.kvs);
         let Some(last) = found.last().filter(|_| page.range.more) else { return Ok(found) };
-        range.key = [&last.key[..], &[0]].concat().into();
+        range.key = next_key(&last.key);
     }
 }
 

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_embedded::KvClient;
-use aspen_embedded::bootstrap::{BootstrapHandle, Builder};
+use aspen_embedded::bootstrap::{BootstrapHandle, Builder, LOG_DIRECTIVES};
 use aspen_embedded::client::ClientError;
 use aspen_embedded::model::compare::{CompareResult, TargetUnion};
 use aspen_embedded::model::{Compare, PutRequest, TxnRequest};
@@ -70,6 +70,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if let Some(command) = parts.next() {
         builder().run_command(&name, command);
     }
+
+    let filter = format!("info,{LOG_DIRECTIVES}");
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
 
     let (hangups, mut shutdown) = (signal(SignalKind::hangup())?, pin!(shutdown_signal()?));
     let node = tokio::select! {
@@ -168,18 +171,18 @@ async fn serve(node: &BootstrapHandle) -> Result<(), Box<dyn Error>> {
 async fn execute(client: &KvClient, line: &str) -> Result<String, ClientError> {
     let words: Vec<&str> = line.split_whitespace().collect();
     Ok(match words[..] {
-        ["get", key] => match client.get(key.to_owned()).await? {
+        ["get", key] => match client.get(key).await? {
             Some(found) => format!("ok value {}", found.value.escape_ascii()),
             None => "ok absent".to_owned(),
         },
         ["put", key, value] => {
-            client.put(key.to_owned(), value.to_owned()).await?;
+            client.put(key, value.to_owned()).await?;
             "ok written".to_owned()
         }
         ["cas", key, old, new] => {
             let old = TargetUnion::Value(old.to_owned().into());
-            let compare = vec![Compare::new(key.to_owned(), CompareResult::Equal, old)];
-            let success = vec![PutRequest::new(key.to_owned(), new.to_owned()).into()];
+            let compare = vec![Compare::new(key, CompareResult::Equal, old)];
+            let success = vec![PutRequest::new(key, new.to_owned()).into()];
             let reply = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
             String::from(if reply.succeeded() { "ok written" } else { "ok unchanged" })
         }

@@ -32,6 +32,7 @@ async fn example_over_http_says_what_it_did() {
     let expected = [
         "visitors/name is front door",
         "3 visitors, in 3 writes",
+        "the door has a new name",
         "2500 keys begin with visitor/",
         "2502 keys are deleted",
     ];

@@ -245,7 +245,8 @@ fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
     assert!(read("docs/client.md").contains(service), "docs/client.md differs from examples/service.rs");
     // The examples in doc comments are compiled as doctests.
     let of_locks = read("src/client/lease/lock.rs").replace("/// ", "");
-    let examples = read("examples/hello.rs") + &read("examples/watch.rs") + service + &of_locks;
+    let of_json = read("src/client/json.rs").replace("    /// ", "");
+    let examples = read("examples/hello.rs") + &read("examples/watch.rs") + service + &of_locks + &of_json;
     let of_node =
         ["examples/embedded.rs", "src/embedded/bootstrap.rs", "src/embedded/testing.rs"].map(read).concat();
     let examples = examples + &of_node.replace("//! ", "").replace("//!", "");
