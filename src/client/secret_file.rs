@@ -140,5 +140,6 @@ fn open_and_read(path: &Path, credentials_dir: Option<&Path>) -> Result<String, 
     if length as u64 > SECRET_FILE_MAX_BYTES {
         return Err(SecretFileError::TooLong { path: path.to_owned() });
     }
-    text::decode(&bytes).map_err(|source| SecretFileError::Encoding { path: path.to_owned(), source })
+    let decoded = text::decode(&bytes).map(String::from);
+    decoded.map_err(|source| SecretFileError::Encoding { path: path.to_owned(), source })
 }

@@ -9,6 +9,7 @@
 //!
 //! No error quotes the text, which may be a secret.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -34,19 +35,20 @@ pub fn read(path: &Path, max_bytes: u64) -> io::Result<String> {
         let reason = format!("it is larger than {max_bytes} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
     }
-    decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    decode(&bytes).map(Cow::into_owned).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Decodes UTF-8, or UTF-16 that begins with a byte order mark, and removes such a mark.
 ///
 /// # Errors
 /// The bytes are invalid, or have a NUL character. UTF-16 without a mark has those, and so has UTF-32.
-pub fn decode(bytes: &[u8]) -> Result<String, ParseError> {
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ParseError> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     let reason = "it must be saved as UTF-8, or as UTF-16 with a byte order mark, but has other bytes";
-    match text.find(|c| c == '\0' || (is_malformed && c == char::REPLACEMENT_CHARACTER)) {
+    let invalid = if is_malformed { text.find(['\0', char::REPLACEMENT_CHARACTER]) } else { text.find('\0') };
+    match invalid {
         Some(offset) => Err(ParseError::at(&text, offset, reason)),
-        None => Ok(text.into_owned()),
+        None => Ok(text),
     }
 }
 

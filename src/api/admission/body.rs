@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_client::parse_error::ParseError;
+use aspen_client::text;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
 use aspen_service::read::reply_memory::FEW_OPERATIONS_MAX_COUNT;
@@ -67,11 +67,11 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         let RawBody { bytes, mut held } =
             RawBody::take(&mut request, shared, &sender, limits.json_max_bytes()).await?;
         sender.trace.note_request_bytes(bytes.len());
-        let elements = parse_json(shared, bytes.clone(), count_in_json).await?;
+        let count = |json: &[u8]| text::decode(json).map_or(0, |json| count_in_json(json.as_bytes()));
+        let elements = parse_json(shared, bytes.clone(), count).await?;
         held.elements = elements::reserve(shared, &sender, elements).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
-        let value =
-            parse_json(shared, bytes, |json| serde_json::from_slice(json).map_err(ParseError::from)).await?;
+        let value = parse_json(shared, bytes, text::from_json).await?;
         // Authorize the request again now that its body has arrived. Otherwise a sender could delay the last
         // byte until its permissions were revoked, and still be served.
         let route = request.extensions().get::<MatchedPath>().expect("a handler has a route");

@@ -175,15 +175,23 @@ fn a_parsers_error_gives_the_position_and_does_not_quote_the_input() {
 }
 
 #[test]
-fn a_json_file_may_be_utf16_but_a_request_body_may_not() {
+fn json_is_read_with_a_byte_order_mark_and_values_keep_theirs() {
     let dir = temporary_directory();
     let mut node = Node::new(1, dir.path(), &[]);
     node.start_serving();
-    for path in ["/write", "/v3/kv/range"] {
-        let refused = request(node.http(), "POST", path, &bearer::headers(""), &utf16("{}"));
-        assert!(refused.status == 400 && refused.body.contains("at line 1 column 1"), "{refused:?}");
-    }
+    let post = |path, body: &[u8]| request(node.http(), "POST", path, &bearer::headers(""), body);
     let value = "\u{feff}Zürich\u{a0}";
+    for (key, encode) in
+        [("bom", (|text| format!("\u{feff}{text}").into_bytes()) as fn(&str) -> Vec<u8>), ("utf16", utf16)]
+    {
+        post("/write", &encode(&json!({ "put": { "key": key, "value": value } }).to_string())).ok();
+        let found = post("/v3/kv/range", &encode(&json!({ "key": bearer::text(key) }).to_string())).ok();
+        assert_eq!(found["kvs"][0]["value"], bearer::text(value));
+    }
+    for path in ["/write", "/v3/kv/range"] {
+        let refused = post(path, b"{\0}\0");
+        assert!(refused.status == 400 && refused.body.contains("byte order mark"), "{refused:?}");
+    }
     let txn = json!({ "success": [{ "put": { "key": "txn", "value": value } }] });
     let txn = save(dir.path(), "txn.json", utf16(&txn.to_string()));
     let output =

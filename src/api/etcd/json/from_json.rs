@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use aspen_client::parse_error::ParseError;
+use aspen_client::text;
 use bytes::Bytes;
 use data_encoding::{BASE64_NOPAD, Encoding};
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -53,7 +54,8 @@ impl Iterator for Transcoded {
 /// Converts JSON to protobuf messages of the type `name`. The body of a stream may have several messages in a
 /// row. A blank body or `null` yields one empty message.
 pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
-    let json = match json.trim_ascii_end() {
+    let json = text::decode(json).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let json = match json.as_bytes().trim_ascii_end() {
         b"" | b"null" => b"{}",
         json => json,
     };
