@@ -80,7 +80,7 @@
 //! | keep keys in memory, or see every change | [`KvClient::mirror_json`], [`KvClient::watch`] |
 //! | keep keys while the process lives | [`KvClient::register`], [`KvClient::keep_lease`] |
 //! | work in one process at a time | [`KvClient::lock`], [`KvClient::try_lock`], [`KvClient::campaign`] |
-//! | manage members, users and backups | [`KvClient::admin`] |
+//! | manage members and users, or restore | [`KvClient::admin`] |
 //!
 //! A key is anything that has bytes, such as a `&str` or a `String`. The types of requests and replies are in
 //! [`aspen_model`]. The client needs a Tokio runtime.
