@@ -142,12 +142,6 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
-    // Unblock the signals if an upgrade has replaced the binary, because the new build may not expect to
-    // start with blocked signals. An upgrade is detected by the kernel no longer reporting `program` as this
-    // process's executable.
-    if !std::env::current_exe().is_ok_and(|running| running == program) {
-        Signals::unblock();
-    }
     let mut arguments = std::env::args_os();
     let mut command = process::Command::new(program);
     command.arg0(arguments.next().unwrap_or_default()).args(arguments).env_remove(FAILURE_VARIABLE);

@@ -5,8 +5,6 @@
 //! - The signals are blocked in every thread, and taken from the pending ones. Unlike handlers, the signal
 //!   mask and pending signals survive `exec`. So a node that re-executes its binary is not killed by a
 //!   signal, and misses none.
-//! - The node unblocks the signals before it executes a different build. Release 0.1.2 uses handlers, and
-//!   would never receive blocked signals.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +13,7 @@ use nix::sys::signal::{SigSet, Signal};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::system::{self, BlockedSignals};
+use super::system::BlockedSignals;
 use super::systemd;
 
 /// The cancellation tokens through which the node is asked to stop. Clones share the tokens.
@@ -57,16 +55,9 @@ impl Signals {
     /// # Errors
     /// If the system refuses that.
     pub fn block() -> io::Result<Self> {
-        let signals = handled();
+        let signals = Signal::SIGHUP | Signal::SIGINT | Signal::SIGTERM;
         signals.thread_block()?;
         Ok(Self(BlockedSignals::new(signals)?))
-    }
-
-    /// Unblocks SIGHUP, SIGINT and SIGTERM in this thread, before another binary is executed. A pending
-    /// SIGINT or SIGTERM then ends the process. A pending SIGHUP is dropped, because the next binary reads
-    /// the settings anyway. This does nothing on other systems than Linux.
-    pub fn unblock() {
-        system::unblock_for_other_build(handled());
     }
 
     /// Spawns a task that handles signals for as long as the current runtime lives:
@@ -87,10 +78,6 @@ impl Signals {
         });
         Ok(())
     }
-}
-
-fn handled() -> SigSet {
-    Signal::SIGHUP | Signal::SIGINT | Signal::SIGTERM
 }
 
 fn act(signal: Signal, stop: &Stop, reload: &Notify) {

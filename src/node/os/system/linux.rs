@@ -62,11 +62,3 @@ impl SignalStream {
         Ok(Signal::try_from(i32::from_ne_bytes(*record.first_chunk().expect("a record has 128 bytes")))?)
     }
 }
-
-/// Drops a pending SIGHUP, and unblocks `signals` in this thread.
-pub(crate) fn unblock_for_other_build(signals: SigSet) {
-    if let Ok(reload) = SignalFd::with_flags(&Signal::SIGHUP.into(), SfdFlags::SFD_NONBLOCK) {
-        reload.read_signal().ok();
-    }
-    signals.thread_unblock().expect("the signals are valid");
-}

@@ -94,9 +94,6 @@ impl SignalStream {
     }
 }
 
-/// Leaves the signals blocked, because every build for this system expects that.
-pub(crate) fn unblock_for_other_build(_signals: SigSet) {}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -183,28 +183,3 @@ fn a_node_on_hiqlite_becomes_ready_and_reloads_its_token() {
     aspen(dir).current_dir(dir).args(init).output().unwrap();
     await_output(dir, BY_SOCKET, 0, "the node is ready");
 }
-
-#[test]
-fn a_program_that_has_replaced_the_node_starts_with_no_blocked_signal() {
-    // A hard link needs the file system of the build.
-    let programs = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let [program, other] = ["aspen-node", "other"].map(|name| programs.path().join(name));
-    std::fs::hard_link(programs::NODE, &program).unwrap();
-    std::fs::write(&other, "#!/bin/sh\nexec grep SigBlk /proc/self/status\n").unwrap();
-    std::fs::set_permissions(&other, program.metadata().unwrap().permissions()).unwrap();
-
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
-    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (own, peer) = (crate::support::node::free_udp_port(), silent.local_addr().unwrap());
-    let (hosts, secret) = (format!("{own},{peer}"), secret(dir, &"s".repeat(32)));
-    let flags = ["--initial-cluster", &hosts, "--cluster-secret-file", &secret];
-    let mut node = in_unit(Node::new(1, dir, &flags).without_id().at_iroh_addr(own), dir);
-    node.run_program(Some(program.clone()));
-    node.spawn();
-    await_output(dir, BY_SOCKET, 3, &peer.to_string());
-    std::fs::rename(other, program).unwrap();
-    node.signal("HUP");
-    node.wait_for_end();
-    assert!(node.log().contains("SigBlk:\t0000000000000000"), "{}", node.log());
-}
