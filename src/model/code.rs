@@ -2,7 +2,7 @@
 //! code that produces such an error uses the same name. `docs/reference/errors.md` describes all codes.
 //!
 //! The values are sent to clients, and must stay stable. The names are not part of the public API.
-//! The one released name, `OTHER_CLUSTER`, is in `json`.
+//! The code `OTHER_CLUSTER` is public, and is in `json`.
 
 pub const AUTH_NOT_ENABLED: &str = "auth_not_enabled";
 pub const BACKUPS_FULL: &str = "backups_full";

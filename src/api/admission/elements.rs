@@ -15,10 +15,7 @@ use aspen_model::messages::DESCRIPTORS;
 use aspen_model::{KvError, limits};
 use aspen_service::read::reply_memory::{OPERATION_BYTES, UNCOUNTED_OPERATIONS_MAX_COUNT};
 use aspen_store::memory::fair_queue::Permit;
-use prost::Message as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
-use prost_reflect::prost_types::{FieldDescriptorProto, FileDescriptorSet};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
 use crate::Shared;
@@ -36,28 +33,8 @@ pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
 const DEPTH_MAX_COUNT: usize = 128;
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    let mut descriptors =
-        FileDescriptorSet::decode(DESCRIPTORS).expect("the descriptors were generated with the messages");
-    add_status_fields(&mut descriptors);
-    DescriptorPool::from_file_descriptor_set(descriptors).expect("the added fields have unused numbers")
+    DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were generated with the messages")
 });
-
-/// Adds the two newer fields of `etcd/status.rs` to the descriptors, from which the JSON gateway takes their
-/// names.
-fn add_status_fields(descriptors: &mut FileDescriptorSet) {
-    let mut messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
-    let status = messages.find(|message| message.name() == "StatusResponse");
-    let fields = [("storageVersion", 11, Type::String), ("dbSizeQuota", 12, Type::Int64)];
-    status.expect("all messages are described").field.extend(fields.map(|(name, number, kind)| {
-        FieldDescriptorProto {
-            name: Some(name.to_owned()),
-            number: Some(number),
-            label: Some(Label::Optional.into()),
-            r#type: Some(kind.into()),
-            ..FieldDescriptorProto::default()
-        }
-    }));
-}
 
 /// The descriptor of the protobuf message type with this full name.
 pub(crate) fn describe(name: &str) -> MessageDescriptor {

@@ -30,7 +30,6 @@ enum Item<'a> {
 
 impl Item<'_> {
     /// Returns the digest by which a member's report shows that it declares this item. It must stay stable.
-    /// Releases up to 0.1.6 report only `Auth` and `User`.
     fn digest(&self) -> u32 {
         let content = match self {
             Self::Auth => json!(["auth"]),

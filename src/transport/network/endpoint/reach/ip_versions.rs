@@ -1,7 +1,6 @@
 //! Binds the UDP sockets on which peers reach this node. iroh needs one socket for each IP version.
 //!
-//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together. That lets the default address
-//! remain `0.0.0.0`, so that a node still listens on IPv4 if it is downgraded to release 0.1.2.
+//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together.
 //!
 //! # Invariants
 //!
