@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use aspen_model::NodeId;
+use aspen_model::{ClusterVersion, NodeId};
 use aspen_store::types::LogId;
 
 use super::{Own, Participation, Witnessed};
@@ -94,11 +94,13 @@ impl Participation {
     }
 
     /// Returns the nodes that have recently answered and share this node's history, each with its report.
-    /// Nodes that are rolled back, diverged, or suspected of a rollback are left out.
+    /// Nodes that are rolled back, diverged, or suspected of a rollback are left out. So are those whose
+    /// build is too old to vote with this one, although their proofs of a rollback count.
     fn partners(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
         self.testimonies().filter(|(other, testimony)| {
             let is_out = testimony.stage.is_excluded() || testimony.stage == Stage::Disputed;
-            !is_out && other.differed_at.is_none() && !self.is_barred(&other.introduction)
+            let is_too_old = other.introduction.process.supports < ClusterVersion::REQUIRED_OF_PEERS;
+            !is_out && !is_too_old && other.differed_at.is_none() && !self.is_barred(&other.introduction)
         })
     }
 }

@@ -26,7 +26,7 @@ use crate::peer::handlers::Handlers;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{next_len, read_first_within, read_rest, write_message};
-use crate::wire::messages::{ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
+use crate::wire::messages::{self, ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
 
 /// Size limit of an answer to an application. The largest answer lists sixteen members with their addresses
 /// and relays.
@@ -54,6 +54,8 @@ pub struct ApplyRequest {
     /// The secret of the machine's join ticket, if it has one.
     pub ticket: Option<JoinSecret>,
     /// How far the machine's log reaches, with a hash of the log up to there. See [`ApplyCall::position`].
+    /// Release 0.1.3 omits it, and must still be told that it is too old.
+    #[serde(deserialize_with = "messages::or_empty")]
     pub position: Option<Position>,
 }
 

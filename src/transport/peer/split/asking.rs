@@ -18,7 +18,7 @@ use aspen_membership::lineage::testimony::{Response, Stage};
 use aspen_membership::recovery::notices::Notices;
 use aspen_membership::recovery::watch::Event;
 use aspen_model::clock::now_ms;
-use aspen_model::{NodeId, NodeInfo, PublicKey};
+use aspen_model::{ClusterVersion, NodeId, NodeInfo, PublicKey};
 use aspen_raft::consensus::observe;
 use aspen_service::members::applicant::WAITS_TO_JOIN;
 use futures::future::join_all;
@@ -147,7 +147,8 @@ impl SplitWatch {
 
     /// Exchanges statements (reports of recoveries and rollbacks) with the node `callee`. If the answer
     /// describes the callee's log, passes that description to the rollback guard. Returns whether the answer
-    /// had such a description, or `None` if the node was not reached.
+    /// had such a description and came from a build that is new enough, or `None` if the node was not
+    /// reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
         let dialer = &self.inputs.dialer;
         let key = callee.public_key;
@@ -161,7 +162,7 @@ impl SplitWatch {
         // Pass the answer to the rollback guard only to inform it. Its decision to accept or refuse the node
         // is dropped, because that applies only to hellos.
         drop(dialer.guard().meet(dialer.caller(key, began), other).await);
-        Some(true)
+        Some(other.process.supports >= ClusterVersion::REQUIRED_OF_PEERS)
     }
 
     /// If a run of `aspen-node recover` on this node has removed members, repeatedly sends them this node's

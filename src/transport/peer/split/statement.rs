@@ -3,7 +3,7 @@
 
 use aspen_membership::lineage::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
-use aspen_model::{ClusterVersion, PublicKey};
+use aspen_model::PublicKey;
 use iroh::{SecretKey, Signature};
 use serde::{Deserialize, Serialize};
 
@@ -55,13 +55,9 @@ impl Statement {
     }
 
     /// Returns the sender's description of its process and log, if there is one. Returns `None` for a signed
-    /// statement, because the signature does not cover that description. Also returns `None` if the sender's
-    /// build is too old. Such a node can neither vote for this one nor lead it, so its log must not delay an
-    /// election.
+    /// statement, because the signature does not cover that description.
     pub(super) fn introduction(&self) -> Option<&Introduction> {
-        self.introduction
-            .as_ref()
-            .filter(|it| self.signed.is_none() && it.process.supports >= ClusterVersion::REQUIRED_OF_PEERS)
+        self.introduction.as_ref().filter(|_| self.signed.is_none())
     }
 }
 
@@ -72,8 +68,7 @@ fn signed_bytes(notices: &Notices, caller: PublicKey) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use aspen_membership::recovery::record::Record;
-    use aspen_model::{ClusterId, NodeId};
-    use aspen_store::metadata::rollback::Process;
+    use aspen_model::ClusterId;
 
     use super::*;
 
@@ -88,21 +83,5 @@ mod tests {
         assert_eq!(signed.author(caller), Some(public_key(&key.public())));
         assert_eq!(signed.author(PublicKey([3; 32])), None);
         assert_eq!(Statement { notices: notices(), ..signed }.author(caller), None);
-    }
-
-    #[test]
-    fn the_introduction_of_a_build_that_is_too_old_is_ignored() {
-        let counts = |supports| {
-            let process = Process { supports, ..Process::default() };
-            let introduction = Introduction {
-                node_id: NodeId(2),
-                cluster_id: None,
-                process,
-                boots: Vec::new(),
-                testimony: None,
-            };
-            Statement::new(notices(), introduction).introduction().is_some()
-        };
-        assert_eq!([ClusterVersion::FIFTH, ClusterVersion::SIXTH].map(counts), [false, true]);
     }
 }
