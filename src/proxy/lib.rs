@@ -71,7 +71,10 @@ fn parse(value: &str) -> Option<Url> {
     // Reject a URL with an `@` after its host. This happens if the password contains `/`, `?` or `#`: the
     // parser then mistakes the credentials for a host and a port.
     let is_cut = url[url::Position::BeforePath..].contains('@');
-    (matches!(url.scheme(), "http" | "https") && !is_cut).then_some(url)
+    // reqwest connects directly if hyper cannot parse the proxy's URL, and hyper allows fewer characters in a
+    // host.
+    let is_uri = url.as_str().parse::<hyper::Uri>().is_ok();
+    (matches!(url.scheme(), "http" | "https") && !is_cut && is_uri).then_some(url)
 }
 
 /// Builds the `Proxy-Authorization` header value (basic authentication) from the user and password in `url`.
@@ -110,7 +113,15 @@ mod tests {
             assert_eq!(format!("{proxy:?}"), "the proxy http://p.test:3128 in https_proxy");
             assert_eq!(authorization(proxy.url().unwrap()).unwrap(), "Basic bWU6YUBi");
         }
-        for value in ["http://me:123/4@p.test", "me:12#3@p.test", "socks5://me:pw@p.test", "http://", "a b"] {
+        for value in [
+            "http://me:123/4@p.test",
+            "me:12#3@p.test",
+            "socks5://me:pw@p.test",
+            "http://",
+            "a b",
+            "http://${HOST}:3128",
+            "p.test\"",
+        ] {
             assert_eq!(proxy(value, "").to_string(), "the proxy in https_proxy", "{value}");
         }
     }

@@ -25,7 +25,9 @@ const TOKEN: &str = "AWS_SESSION_TOKEN";
 
 /// Returns an environment variable of this process. An empty variable counts as unset.
 pub fn of_process(name: &str) -> Option<String> {
-    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    let value = std::env::var_os(name)?;
+    // A value that is not UTF-8 must not count as unset, or a request would bypass its proxy.
+    Some(value.to_string_lossy().trim().to_owned()).filter(|value| !value.is_empty())
 }
 
 pub(super) fn bucket(name: &str, args: &S3Settings, variable: Variables<'_>) -> Result<Bucket, StorageError> {
