@@ -16,8 +16,6 @@ use crate::text;
 /// Maximum size of a PEM file. It is about fifty times the size of the bundle of all public CA certificates.
 const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-const DASHES: &str = "-----";
-
 /// OpenSSL writes these sections beside a key. The parser does not know them, and TLS does not need them.
 const PARAMETERS: [&str; 2] = ["-----BEGIN EC PARAMETERS-----", "-----BEGIN DH PARAMETERS-----"];
 
@@ -30,10 +28,16 @@ pub(super) fn read<T: PemObject>(path: &Path) -> Result<Vec<T>, TlsFileError> {
 fn parse<T: PemObject>(text: &str) -> Result<Vec<T>, ParseError> {
     let line_start = |at: usize| text[..at].rfind(['\r', '\n']).map_or(0, |end| end + 1);
     let line_end = |at: usize| text[at..].find(['\r', '\n']).map_or(text.len(), |end| at + end);
-    let mut markers = text.match_indices(DASHES).map(|(at, _)| at).filter(|&at| {
-        let is_marker = ["BEGIN", "END"].iter().any(|word| text[at + DASHES.len()..].starts_with(word));
-        is_marker && !text[line_start(at)..].starts_with('#')
-    });
+    let is_marker = |at: usize| {
+        let (before, word) = text.split_at(at);
+        // A marker with too few dashes, or with those of a word processor, must reach the parser, and fail
+        // there.
+        let follows_dashes = before.ends_with("--") || before.ends_with(['–', '—']);
+        follows_dashes
+            && (word.starts_with("BEGIN") || word.starts_with("END"))
+            && !text[line_start(at)..].starts_with('#')
+    };
+    let mut markers = text.match_indices(['B', 'E']).map(|(at, _)| at).filter(|&at| is_marker(at));
     let mut all = Vec::new();
     while let Some(begin) = markers.next() {
         let section = &text[line_start(begin)..markers.next().map_or(text.len(), line_end)];
@@ -42,7 +46,7 @@ fn parse<T: PemObject>(text: &str) -> Result<Vec<T>, ParseError> {
             Err(Error::NoItemsFound) if PARAMETERS.iter().any(|start| section.starts_with(start)) => {}
             // The parser's own message is left out, because it may quote a line of a private key.
             Err(_) => {
-                let reason = "it has an indented, truncated, encrypted, unknown or corrupt PEM section";
+                let reason = "it has a PEM section that is truncated, encrypted, unknown, corrupt or not at the start of a line";
                 return Err(ParseError::at(text, begin, reason));
             }
         }
@@ -79,14 +83,16 @@ mod tests {
     #[test]
     fn a_file_with_an_unreadable_section_is_refused_with_its_position() {
         for (section, position) in [
-            (format!("  {}", ONE.replace('\n', "\n  ")), (4, 3)),
-            (format!("\u{feff}{ONE}"), (4, 2)),
-            (ONE.replace("-----END CERTIFICATE-----\n", ""), (4, 1)),
-            (ONE.replace("-----BEGIN CERTIFICATE-----\n", ""), (5, 1)),
-            (ONE.replace("AQID", "AQ?D"), (4, 1)),
-            (ONE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), (4, 1)),
-            (KEY.replace("PRIVATE", "ENCRYPTED PRIVATE"), (4, 1)),
-            (format!("{}{ONE}", ONE.trim_end()), (6, 26)),
+            (format!("  {}", ONE.replace('\n', "\n  ")), (4, 8)),
+            (format!("\u{feff}{ONE}"), (4, 7)),
+            (ONE.replace("-----END CERTIFICATE-----\n", ""), (4, 6)),
+            (ONE.replace("-----BEGIN CERTIFICATE-----\n", ""), (5, 6)),
+            (ONE.replace("AQID", "AQ?D"), (4, 6)),
+            (ONE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), (4, 6)),
+            (KEY.replace("PRIVATE", "ENCRYPTED PRIVATE"), (4, 6)),
+            (format!("{}{ONE}", ONE.trim_end()), (6, 31)),
+            (ONE.replace("-----", "—–"), (4, 3)),
+            (ONE.replace("-----", "----"), (4, 5)),
         ] {
             for after in ["", ONE] {
                 let text = format!("{KEY}{section}{after}");
