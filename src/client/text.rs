@@ -14,6 +14,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
 use serde::de::DeserializeOwned;
 
 use crate::parse_error::ParseError;
@@ -43,10 +44,14 @@ pub fn read(path: &Path, max_bytes: u64) -> io::Result<String> {
 /// # Errors
 /// The bytes are invalid, or have a NUL character. UTF-16 without a mark has those, and so has UTF-32.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ParseError> {
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let (encoding, mark_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let bytes = &bytes[mark_bytes..];
+    // Stop before invalid UTF-8, because its replacement characters would take three times its memory.
+    let end = if encoding == UTF_8 { Encoding::utf8_valid_up_to(bytes) } else { bytes.len() };
+    let (text, is_malformed) = encoding.decode_without_bom_handling(&bytes[..end]);
     let reason = "it must be saved as UTF-8, or as UTF-16 with a byte order mark, but has other bytes";
     let invalid = if is_malformed { text.find(['\0', char::REPLACEMENT_CHARACTER]) } else { text.find('\0') };
-    match invalid {
+    match invalid.or((end < bytes.len()).then_some(text.len())) {
         Some(offset) => Err(ParseError::at(&text, offset, reason)),
         None => Ok(text),
     }
