@@ -16,6 +16,7 @@ use super::address::hinted;
 use super::{Address, ClientError};
 use crate::codes::{UNCERTAIN, is_retryable};
 use crate::error::ClusterMismatch;
+use crate::parse_error::ParseError;
 use crate::unreached::Unreached;
 
 /// Error codes that a node would keep returning, so the request is worth retrying only at another node.
@@ -175,7 +176,7 @@ fn judge_with(
         return match decode(&body) {
             Ok(reply) => RetryDecision::Done(reply),
             Err(error) => RetryDecision::Fail {
-                error: not_understood(address, status, error.to_string()),
+                error: not_understood(address, status, ParseError::from(error).to_string()),
                 unsure: true,
             },
         };
@@ -189,9 +190,10 @@ fn judge_with(
             let error = Some(not_understood(address, status, reason.clone()));
             RetryDecision::Again(Again { error, reason, cause: Unreached::Other, leader: None, unsure: true })
         }
-        Err(error) => {
-            RetryDecision::Fail { error: not_understood(address, status, error.to_string()), unsure: false }
-        }
+        Err(error) => RetryDecision::Fail {
+            error: not_understood(address, status, ParseError::from(error).to_string()),
+            unsure: false,
+        },
     }
 }
 
