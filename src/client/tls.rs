@@ -24,7 +24,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SingleCertAndKey;
-use rustls::{AlertDescription, ClientConfig, RootCertStore};
+use rustls::{AlertDescription, ClientConfig};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
@@ -124,20 +124,6 @@ pub fn identity(
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<SingleCertAndKey>, rustls::Error> {
     possession::pair(chain, key, &provider())
-}
-
-/// Reads CA certificates into a trust store. Unlike [`CaFile`], the store trusts each certificate as an
-/// issuer, regardless of its dates and constraints.
-///
-/// # Errors
-///
-/// If the file cannot be read, has a malformed certificate, or has no certificate.
-pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
-    let mut authorities = RootCertStore::empty();
-    for certificate in read_certificates(path)? {
-        authorities.add(certificate).map_err(|error| TlsFileError::new(path, error))?;
-    }
-    Ok(authorities)
 }
 
 /// Whether the error shows that a node refused the client's certificate. If so, the node has not read the

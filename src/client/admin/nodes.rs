@@ -3,7 +3,7 @@
 //!
 //! All of these operations are safe to retry: the node repeats the work, or finds it done.
 
-use aspen_model::json::{LogFilterForm, TransferLeaderForm};
+use aspen_model::json::LogFilterForm;
 use aspen_model::status::MemberReport;
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, SnapshotMade};
 use bytes::Bytes;
@@ -45,18 +45,6 @@ impl Admin<'_> {
     /// See [`ClientError`].
     pub async fn elect_node(self, node_id: NodeId) -> Result<Election, ClientError> {
         self.operate(node_id, "elect", Bytes::new()).await
-    }
-
-    /// Makes a node transfer its leadership. The node must be the leader.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn transfer_leader_from(
-        self,
-        node_id: NodeId,
-        to: Option<NodeId>,
-    ) -> Result<Election, ClientError> {
-        self.operate(node_id, "transfer-leader", to_json(&TransferLeaderForm { to })).await
     }
 
     /// Sets a node's log filter. `None` restores the configured filter.
