@@ -186,7 +186,7 @@ mod tests {
             (&a, &both, &both, None),
             (&both, &a, &both, Some("warning: kept")),
             (&b, &a, &a, Some("warning: replaced")),
-            (&malformed, &a, &a, Some("certificate number 2")),
+            (&malformed, &a, &a, Some("PEM section that is truncated")),
             (&String::new(), &a, &a, None),
         ] {
             let dir = tempfile::tempdir().unwrap();

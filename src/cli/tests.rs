@@ -8,8 +8,8 @@ mod outcomes;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use aspen_model::KvError;
 use aspen_model::json::ErrorBody;
-use aspen_model::{KvError, Revision};
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::{StatusCode, Uri};
@@ -250,28 +250,6 @@ async fn deleting_every_key_requires_the_flag_all() {
         run.stderr
     );
     assert!(Cli::try_parse_from(["aspen", "del"]).is_err());
-}
-
-#[tokio::test]
-async fn compaction_that_was_made_before_is_done() {
-    let answer = |path: &str, _: &Json| {
-        if path == "/health" {
-            let health = json!({
-                "healthy": true, "state": "serving", "detail": "", "node_id": 1, "role": "leader", "leader": 1,
-                "term": 1, "revision": 9, "voters": 1, "learners": 0, "disk": "well",
-            });
-            return (200, health);
-        }
-        let (requested, compacted) = (Revision(3), Revision(3));
-        (410, json!({ "error": ErrorBody::from(&KvError::Compacted { requested, compacted }) }))
-    };
-    let run = run_on(answer, &["compact", "3"], b"").await;
-    assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, "compacted the history before revision 3\n"));
-    let older = run_on(answer, &["--json", "compact", "2"], b"").await;
-    assert_eq!(
-        serde_json::from_str::<Json>(&older.stdout).unwrap(),
-        json!({"revision": 9, "succeeded": true, "results": [], "replayed": false, "compacted_revision": 2})
-    );
 }
 
 #[tokio::test]

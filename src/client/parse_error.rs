@@ -100,7 +100,7 @@ mod tests {
     #[expect(dead_code, reason = "only the errors are read")]
     enum Body {
         Count(u8),
-        Key(PublicKey),
+        Member { key: PublicKey },
         Range { from: u8 },
     }
 
@@ -116,10 +116,13 @@ mod tests {
                 (json!({ "count": text }), "invalid type: string, expected u8"),
                 (json!({ "count": 123_456 }), "invalid value: integer, expected u8"),
                 (json!({ "count": 0.5 }), "invalid type: floating point, expected u8"),
-                (json!({ "key": text }), "the value is not a public key: it must be 64 hex digits"),
+                (
+                    json!({ "member": { "key": text } }),
+                    "the value is not a public key: it must be 64 hex digits",
+                ),
                 (json!({ "range": { text: 1 } }), "unknown field `…`, expected `from`"),
                 (json!({ "range": { "form": text } }), "unknown field `form`, expected `from`"),
-                (json!(text), "unknown variant, expected one of `count`, `key`, `range`"),
+                (json!(text), "unknown variant, expected one of `count`, `member`, `range`"),
             ] {
                 let error = error(&format!("\n{json}"));
                 let column = error.strip_prefix(&format!("{reason} at line 2 column "));

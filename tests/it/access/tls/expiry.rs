@@ -83,7 +83,7 @@ async fn doctor_and_the_metrics_cover_the_chain_client_ca_and_connected_clients(
     reports("More certificates expire soon");
     let whole = std::fs::read(&clients).unwrap();
     std::fs::write(&clients, &whole[..whole.len() - 100]).unwrap();
-    wait_until("the entry is named", || node.log().contains("certificate number 22 is truncated"));
+    wait_until("the entry is named", || node.log().contains("a PEM section that is truncated"));
 
     println!("phase: an expired CA is critical in client_ca, and never replaces a valid chain");
     signed(dir, &ca, "late", |params| (params.is_ca, params.not_after) = (CA, date_time_ymd(EXPIRED, 1, 1)));

@@ -115,7 +115,7 @@ fn an_error_names_the_unusable_file_or_the_stopped_node() {
     write_secret(&dir.join("broken.toml"), "auto_tls = true\npassword = hunter2\n");
     for command in ["ca", "token", "wait-ready --socket none"] {
         let line = format!("ASPEN_CONFIG=broken.toml aspen {command}");
-        fails(dir, &line, "settings in broken.toml: line 2");
+        fails(dir, &line, "at line 2 column 12");
         fails(dir, &format!("ASPEN_CONFIG=missing.toml aspen {command}"), "settings in missing.toml");
     }
     let error = shell(dir, "ASPEN_CONFIG=broken.toml aspen ca").stderr;

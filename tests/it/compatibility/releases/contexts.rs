@@ -19,8 +19,9 @@ fn assert_listed_and_changed(release: &str) {
     let context =
         |words: &[&str]| output_of(programs::aspen().env("HOME", home.path()).arg("context").args(words));
 
-    let mut expected = read_json(&sample);
-    assert_eq!(serde_json::from_str::<Value>(&context(&["list", "--json"])).unwrap(), expected);
+    // The samples have the same contexts. That of 0.1.8 spells out every field and scheme, as the list does.
+    let listed: Value = serde_json::from_str(&context(&["list", "--json"])).unwrap();
+    assert_eq!(listed, read_json("0.1.8/contexts.json"));
     let table = context(&["list"]);
     let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|row| row.split_whitespace().collect()).collect();
     assert_eq!(rows.len(), 2, "{table}");
@@ -29,6 +30,7 @@ fn assert_listed_and_changed(release: &str) {
 
     // The release refuses a field that it does not know, so a further one would break a downgrade.
     context(&["use", "home"]);
+    let mut expected = read_json(&sample);
     expected["current"] = json!("home");
     assert_eq!(serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap(), expected);
 }
