@@ -240,10 +240,8 @@ async fn a_dropped_test_cluster_ends_in_silence_and_leaves_no_file() {
     };
     let log = dir.join("log");
     // This is the filter that the manual suggests.
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/embedding.md");
-    let page = fs::read_to_string(page).unwrap();
-    let filter = page.lines().find(|line| line.starts_with("warn,aspen="));
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter.unwrap());
+    let filter = format!("info,{}", aspen::bootstrap::LOG_DIRECTIVES);
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter);
     subscriber.with_writer(fs::File::create(&log).unwrap()).init();
     for count in [1, 3] {
         let cluster = in_time(Cluster::start(count)).await.unwrap();
