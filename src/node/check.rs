@@ -12,7 +12,7 @@ use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_transport::network::address_book::AddressBook;
 use iroh::SecretKey;
 
-use crate::config::{Config, Storage};
+use crate::config::{Config, Storage, shown_password_file};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::entry::{has_new_key, ticket_of};
 use crate::error::NodeError;
@@ -35,7 +35,7 @@ pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
     let skipped = access.declared.skipped.iter().map(|(user, path)| {
         format!(
             "the user {user} is skipped, because its password_file {} is missing or empty",
-            path.display()
+            shown_password_file(path)
         )
     });
     Ok(skipped.chain(ignored.iter().map(ToString::to_string)).collect())

@@ -74,6 +74,7 @@ pub use load::Sources;
 pub use offline::configured_data_dir;
 pub use peer::{PeerSetting, validate_peer};
 use secret_file::{Secret, SecretFileError};
+pub(crate) use users::shown_password_file;
 pub use users::{RoleSetting, UserSetting};
 
 pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};

@@ -47,6 +47,13 @@ impl RoleSetting {
     }
 }
 
+/// Formats a user's `password_file` for a message, unless it may be the password itself. The names of the
+/// unit's credentials look like passphrases, so they are recognized by their prefix.
+pub(crate) fn shown_password_file(path: &Path) -> String {
+    let shown = path.display().to_string();
+    if shown.starts_with("aspen.password.") { shown } else { aspen_client::printable::secret_path(path) }
+}
+
 impl Config {
     /// Returns the configured users and roles, and reads each user's password file. A user whose password
     /// file is missing or empty is skipped. That does not stop the node from starting, because the cluster

@@ -7,6 +7,8 @@ use aspen_model::Severity;
 use aspen_model::status::Finding;
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
+use crate::config::shown_password_file;
+
 /// The most findings that a node reports about configured users that it skipped for lack of a password. The
 /// number is limited because the node includes these findings in every status report.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
@@ -47,7 +49,7 @@ pub(super) fn skipped_users(node: &str, host: HostKind, declared: &Declared) -> 
     let findings = declared.skipped.iter().take(SKIPPED_USERS_MAX_COUNT).map(|(user, path)| {
         let message = format!(
             "node {node} skips the declared user {user}, because its password_file {} is missing or empty",
-            path.display()
+            shown_password_file(path)
         );
         Finding::new(Severity::Warning, "password_missing", message, password_advice(host, path))
     });
@@ -57,10 +59,10 @@ pub(super) fn skipped_users(node: &str, host: HostKind, declared: &Declared) -> 
 /// Says how to supply a missing password. A `password_file` without a directory usually names a systemd
 /// credential.
 fn password_advice(host: HostKind, path: &Path) -> String {
-    let name = path.display();
+    let name = shown_password_file(path);
     let steps = if matches!(host, HostKind::Program) {
         "put the password into that file, and have the program that embeds the node reload it".to_owned()
-    } else if path.parent() == Some(Path::new("")) {
+    } else if path.parent() == Some(Path::new("")) && path == Path::new(&name) {
         format!(
             "put the password into /etc/credstore/{name}, add `LoadCredential={name}` to the unit (`systemctl edit aspen`), and restart the node. From systemd 254 on, a name that begins with `aspen.password.` needs no such line. Without systemd, write the file {name}, and reload the node"
         )
@@ -73,6 +75,19 @@ fn password_advice(host: HostKind, path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_in_place_of_its_file_is_not_shown() {
+        let said = |file: &str| {
+            let skipped = [("ann".to_owned(), file.into())].into();
+            format!(
+                "{:?}",
+                skipped_users("1", HostKind::Process, &Declared { skipped, ..Declared::default() })
+            )
+        };
+        assert!(!said("NHQ9xsCdu7LVGmiErWjVE9Bymi1YDy6K").contains("NHQ9"));
+        assert!(said("aspen.password.kubernetes").contains("LoadCredential=aspen.password.kubernetes"));
+    }
 
     #[test]
     fn only_a_credential_that_the_unit_lacks_needs_a_line_there() {
