@@ -46,7 +46,7 @@ fn parse<T: PemObject>(text: &str) -> Result<Vec<T>, ParseError> {
             Err(Error::NoItemsFound) if PARAMETERS.iter().any(|start| section.starts_with(start)) => {}
             // The parser's own message is left out, because it may quote a line of a private key.
             Err(_) => {
-                let reason = "it has a PEM section that is truncated, encrypted, unknown, corrupt or not at the start of a line";
+                let reason = "it has a PEM section that is truncated, encrypted, unknown or corrupt, or that follows spaces, a byte order mark or another section on its line. Correct the section";
                 return Err(ParseError::at(text, begin, reason));
             }
         }
