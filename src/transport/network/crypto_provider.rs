@@ -18,8 +18,13 @@ pub fn choose_provider() {
 
 /// Returns iroh's crypto provider, with the cipher first that this CPU runs fastest. The end that dials
 /// decides, because the other end takes the first cipher that it is offered.
+///
+/// ML-KEM is left out. Its key share makes a dial take two packets, and `wire/callee_hint.rs` reads only the
+/// first.
 pub(crate) fn with_p384() -> Arc<CryptoProvider> {
-    Arc::new(for_this_cpu(Arc::unwrap_or_clone(iroh_relay::tls::default_provider())))
+    let mut provider = for_this_cpu(Arc::unwrap_or_clone(iroh_relay::tls::default_provider()));
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::X25519MLKEM768);
+    Arc::new(provider)
 }
 
 /// Returns [`with_p384`] without the P-384 key exchange. Peers then agree on X25519, which takes a

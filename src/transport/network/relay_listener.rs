@@ -30,7 +30,6 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use iroh_relay::http::RELAY_PROBE_PATH;
 use iroh_relay::server::http_server::RelayServiceWithNotify;
 use iroh_relay::server::streams::MaybeTlsStream;
 use iroh_relay::server::{Handlers, Metrics as RelayMetrics, RelayService};
@@ -53,7 +52,7 @@ const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_M
 pub(crate) fn handlers() -> Handlers {
     let mut handlers = Handlers::default();
     handlers.insert(
-        (Method::GET, RELAY_PROBE_PATH),
+        (Method::GET, "/ping"),
         Box::new(|_, response| {
             let response = response.status(StatusCode::OK).body(Box::new(Empty::<Bytes>::new()) as _)?;
             Ok(response)

@@ -1,6 +1,6 @@
 //! Holds back dials that would stall this endpoint's other connections, or waste its traffic.
 //!
-//! iroh 1.4.1 remembers each address that a peer has had, and no call removes one. While the peer has no
+//! iroh remembers each address that a peer has had, and no call removes one. While the peer has no
 //! connection, iroh sends every packet of a dial to all of those addresses. A packet to an unused address on
 //! a local network waits 3 s for ARP, and stays in the send buffer of the endpoint's only socket meanwhile.
 //! Linux's default buffer holds about 180 packets. So dials to one dead member with 15 old addresses would

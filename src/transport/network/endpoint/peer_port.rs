@@ -1,6 +1,6 @@
 //! Notices that a UDP socket of the endpoint has vanished.
 //!
-//! When the machine's addresses change, iroh 1.4.1 closes its sockets and binds them again. It tries that
+//! When the machine's addresses change, iroh closes its sockets and binds them again. It tries that
 //! only once for each change (n0-computer/iroh#4289), and goes on without a socket if the attempt fails. No
 //! call makes it try again, so only a restart of the node opens the port.
 

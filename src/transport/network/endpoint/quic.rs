@@ -130,10 +130,6 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES))
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
-        // Linux can begin to refuse batches of UDP packets at any time, for example when a route moves to a
-        // network card without checksum offload. iroh 1.4.1 then goes on sending batches on the open
-        // connections, which lose every large message until they time out.
-        .enable_segmentation_offload(false)
 }
 
 /// Returns how much later than the dialing side the accepting side sends its keep-alive ping. The dialer's
