@@ -1,75 +1,77 @@
 //! An index that finds, among thousands of watches, those that cover a changed key.
 //!
-//! Nearly all watches cover one key or a prefix. Watches of one key are found by looking up the changed key.
-//! Watches of prefixes are grouped by prefix length, and for each length, the changed key is cut to that
-//! length and looked up. Other ranges are checked one by one.
+//! Watches of one key are found by looking up the changed key. Watches of prefixes and of other ranges are in
+//! an interval tree. Both cost a lookup and the number of results, however many other watches there are.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
 
 use aspen_model::KeyRange;
 use bytes::Bytes;
+use rb_interval_map::{Interval, IntervalMap};
 
 /// Maps key ranges to their watches, each identified by a number `N`. The numbers are kept in sets, so that
 /// removing one watch does not scan the many others that may have the same range.
 #[derive(Default)]
 pub(super) struct Index<N> {
     keys: HashMap<Bytes, BTreeSet<N>>,
-    /// The prefixes, grouped by their length.
-    prefixes: BTreeMap<usize, HashMap<Bytes, BTreeSet<N>>>,
-    ranges: BTreeMap<N, KeyRange>,
+    ranges: IntervalMap<Edge, BTreeSet<N>>,
+}
+
+/// Where an interval of keys begins or ends.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Edge {
+    At(Bytes, Side),
+    AfterAllKeys,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Before,
+    After,
 }
 
 impl<N: Copy + Ord> Index<N> {
     pub(super) fn add(&mut self, range: &KeyRange, number: N) {
         if range.is_key() {
             self.keys.entry(range.key.clone()).or_default().insert(number);
-        } else if let Some(prefix) = prefix_of(range) {
-            let same_length = self.prefixes.entry(prefix.len()).or_default();
-            same_length.entry(prefix).or_default().insert(number);
-        } else {
-            self.ranges.insert(number, range.clone());
+        } else if let Some(interval) = interval_of(range) {
+            self.ranges.entry(interval).or_insert(BTreeSet::new()).insert(number);
         }
     }
 
     pub(super) fn remove(&mut self, range: &KeyRange, number: N) {
+        let was_last = |numbers: &mut BTreeSet<N>| numbers.remove(&number) && numbers.is_empty();
         if range.is_key() {
-            remove(&mut self.keys, &range.key, number);
-        } else if let Some(prefix) = prefix_of(range) {
-            if let Some(same_length) = self.prefixes.get_mut(&prefix.len()) {
-                remove(same_length, &prefix, number);
-                if same_length.is_empty() {
-                    self.prefixes.remove(&prefix.len());
-                }
+            if self.keys.get_mut(&range.key).is_some_and(was_last) {
+                self.keys.remove(&range.key);
             }
-        } else {
-            self.ranges.remove(&number);
+        } else if let Some(interval) = interval_of(range)
+            && self.ranges.get_mut(&interval).is_some_and(was_last)
+        {
+            self.ranges.remove(&interval);
         }
     }
 
     /// Returns the numbers of the watches whose ranges contain `key`.
     pub(super) fn of(&self, key: &[u8]) -> impl Iterator<Item = N> {
-        let prefixes = self.prefixes.range(..=key.len());
-        let prefixes = prefixes.filter_map(|(length, same_length)| same_length.get(&key[..*length]));
-        let ranges = self.ranges.iter().filter(|(_, range)| range.contains(key)).map(|(number, _)| *number);
-        self.keys.get(key).into_iter().chain(prefixes).flatten().copied().chain(ranges)
+        let ranges = (!self.ranges.is_empty()).then(|| {
+            let key = Bytes::copy_from_slice(key);
+            let point = Interval::new(Edge::At(key.clone(), Side::Before), Edge::At(key, Side::After));
+            self.ranges.find_all_overlap(&point)
+        });
+        let of_ranges = ranges.into_iter().flatten().map(|(_, numbers)| numbers);
+        self.keys.get(key).into_iter().chain(of_ranges).flatten().copied()
     }
 }
 
-fn remove<N: Ord>(numbers: &mut HashMap<Bytes, BTreeSet<N>>, key: &Bytes, number: N) {
-    if let Some(known) = numbers.get_mut(key) {
-        known.remove(&number);
-        if known.is_empty() {
-            numbers.remove(key);
-        }
-    }
-}
-
-/// The prefix, if the range consists of exactly the keys with one prefix.
-fn prefix_of(range: &KeyRange) -> Option<Bytes> {
-    if *range == KeyRange::all() {
-        return Some(Bytes::new());
-    }
-    (*range == KeyRange::owned_prefix(range.key.clone())).then(|| range.key.clone())
+/// The interval of a range that is not a single key. It is `None` if no key can lie in the range.
+fn interval_of(range: &KeyRange) -> Option<Interval<Edge>> {
+    let end = match range.bounds() {
+        (_, Bound::Unbounded) => Edge::AfterAllKeys,
+        _ => Edge::At(range.range_end.clone(), Side::Before),
+    };
+    (!range.is_empty()).then(|| Interval::new(Edge::At(range.key.clone(), Side::Before), end))
 }
 
 #[cfg(test)]
@@ -94,7 +96,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_finds_the_ranges_that_have_the_key_and_were_not_removed(
-            ranges in prop::collection::vec((range(), any::<bool>()), 0..20),
+            ranges in prop::collection::vec((range(), any::<bool>()), 0..100),
             key in key(),
         ) {
             let mut index = Index::default();
