@@ -15,6 +15,7 @@ use std::time::Duration;
 use aspen_model::{KvError, RangeResponse, ReplyShare, Request, limits};
 use aspen_store::memory::MemorySizes;
 use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
+use aspen_store::mvcc::listing::{SORT_GRANT_MAX_BYTES, SORT_GRANT_MIN_BYTES};
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
 
@@ -31,9 +32,6 @@ pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 /// wait behind larger requests. This covers every non-nested transaction that is within etcd's default
 /// limits.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
-
-/// The most memory for one sort.
-const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
 const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
@@ -58,7 +56,6 @@ pub struct ReplyMemory {
     pub spare: FairQueue,
     /// Memory for sorting large ranges, and for listing the keys of large leases.
     pub(crate) workspaces: Pool,
-    pub(crate) workspace_bytes: usize,
     /// The size limit for the keys and values of a reply that is held in memory all at once. Encoding such a
     /// reply needs three times that much memory in addition.
     pub(crate) whole_max_bytes: usize,
@@ -91,7 +88,6 @@ impl ReplyMemory {
             large: Pool(queue(4 * eighth)),
             spare: queue(eighth),
             workspaces: Pool(queue(2 * eighth)),
-            workspace_bytes: WORKSPACE_MAX_BYTES.min(2 * eighth),
             whole_max_bytes: sizes.headroom_bytes / 4,
             lease_keys_max_bytes: if sizes.is_scarce {
                 sizes.headroom_bytes / 2
@@ -142,6 +138,15 @@ impl ReplyMemory {
         let bytes = page.encoded_len();
         let pool = if bytes <= FIRST_STEP_MAX_BYTES { &self.small } else { &self.large };
         Ok(pool.reserve(bytes).await?.into_share(bytes))
+    }
+
+    /// Reserves memory for a sort, and returns the reservation with its bytes. A sort takes half of what is
+    /// free, so that the next one need not wait for it.
+    pub(crate) async fn reserve_for_sort(&self) -> Result<(Permit, usize), KvError> {
+        let usage = self.workspaces.0.usage();
+        let free_bytes = usage.capacity.saturating_sub(usage.amount);
+        let bytes = (free_bytes / 2).clamp(SORT_GRANT_MIN_BYTES, SORT_GRANT_MAX_BYTES);
+        Ok((self.workspaces.reserve(bytes).await?, bytes))
     }
 
     /// Whether any request is waiting for memory for its operations or its reply.
@@ -199,6 +204,16 @@ mod tests {
         assert!(poll!(&mut second).is_pending(), "there is enough for it, but the first one came earlier");
         drop(share);
         assert!(first.await.is_ok() && second.await.is_ok() && !memory.is_short());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sorts_wait_for_no_other_even_in_little_memory() {
+        let memory = ReplyMemory::new(&MemorySizes::within(256 << 20));
+        let mut held = Vec::new();
+        for _ in 0..5 {
+            held.push(memory.reserve_for_sort().await.unwrap());
+        }
+        assert_eq!(held[0].1, memory.workspaces.0.usage().capacity / 2);
     }
 
     #[tokio::test(start_paused = true)]

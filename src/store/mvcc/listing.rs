@@ -21,6 +21,7 @@ use self::encoded::EncodedKeys;
 pub(crate) use self::scan::{Entries, Pause, Scan};
 pub(crate) use self::sort::Order;
 use self::sort::Sort;
+pub use self::sort::{SORT_GRANT_MAX_BYTES, SORT_GRANT_MIN_BYTES};
 use super::encoding::{ChangeId, KeyMeta};
 use super::error::StateError;
 use super::head::{Head, Revisions};
@@ -199,7 +200,7 @@ impl Listing {
 
     /// Whether this listing reads the newest value of one key.
     pub(crate) fn is_get(&self) -> bool {
-        is_get(&self.request)
+        self.request.range_end.is_empty() && self.request.at_revision().is_none()
     }
 
     pub fn is_done(&self) -> bool {
@@ -240,6 +241,13 @@ impl Listing {
     /// large values can be measured without being read.
     pub fn begin_measuring(&mut self) {
         self.measured_bytes = Some(0);
+        // Without a limit, the same keys are measured in any order.
+        if let Phase::Sorted(sort) = &self.phase
+            && self.keys_left == usize::MAX
+            && let Some(scan) = sort.unsorted()
+        {
+            self.phase = Phase::Keys(scan);
+        }
     }
 
     /// The bytes that the keys and values measured so far would take when encoded as a repeated protobuf
@@ -353,17 +361,20 @@ impl Listing {
         if !sort.select(source, &self.request, self.keys_left, rows)? {
             return Ok((Phase::Sorted(sort), false));
         }
-        while let Some((kv, live)) = sort.peek() {
+        while let Some((key, live)) = sort.peek(source.tables, rows)? {
             let is_taken = if self.measured_bytes.is_some() {
-                let length = read::stored_value_length(source.tables, &kv.key, live)?;
-                self.measure(source.tables, &kv.key, *live, length, bytes)?
+                let length = read::stored_value_length(source.tables, &key, &live)?;
+                self.measure(source.tables, &key, live, length, bytes)?
             } else {
-                self.take(source.tables, &kv.key, *live, bytes, output)?
+                self.take(source.tables, &key, live, bytes, output)?
             };
             if !is_taken {
-                return Ok((Phase::Sorted(sort), false));
+                break;
             }
             sort.advance();
+        }
+        if !sort.is_drained() {
+            return Ok((Phase::Sorted(sort), false));
         }
         if sort.has_more() && self.keys_left > 0 {
             sort.begin_pass();
@@ -435,11 +446,6 @@ impl Listing {
         self.keys_left -= 1;
         Ok(true)
     }
-}
-
-/// Whether a request reads the newest value of one key, which takes a few rows at most.
-pub(crate) fn is_get(request: &RangeRequest) -> bool {
-    request.range_end.is_empty() && request.at_revision().is_none()
 }
 
 /// Whether a key passes the request's filters on its creation and modification revisions.

@@ -130,6 +130,16 @@ pub(crate) fn change(
     if changed.key == key { Ok((changed.live, changed.previous)) } else { Err(broken(key, at)) }
 }
 
+/// Reads the put `at`. Returns its key, the key's metadata after it, and the length of its row.
+pub(crate) fn put_at(tables: &Tables, at: ChangeId) -> Result<(Bytes, KeyMeta, usize), StateError> {
+    let change = at.to_key();
+    let missing =
+        || StateError::malformed(Table::Changes, &change, "a key's row names a put that is missing");
+    let sealed = tables.get(Table::Changes, &change)?.ok_or_else(missing)?;
+    let (changed, _): (ChangeHeader<'_>, _) = encoding::verify_and_decode(Table::Changes, &change, &sealed)?;
+    Ok((Bytes::copy_from_slice(changed.key), changed.live.ok_or_else(missing)?, sealed.len()))
+}
+
 pub(crate) fn broken(key: &[u8], change: ChangeId) -> StateError {
     let ChangeId { revision, sub } = change;
     StateError::BrokenHistory { key: Bytes::copy_from_slice(key), revision: revision.0, sub }

@@ -1,37 +1,73 @@
 //! Lists keys in an order other than ascending by key, such as by revision or by value, in bounded memory.
 //!
-//! The sort works in passes. Each pass scans the whole range and selects the keys that come next in the
-//! requested order: as many as the request's limit allows and as fit into memory. A list that fits into
-//! memory takes one pass. A pass starts over if it has to wait for a higher memory limit.
+//! A sort scans the range once, and keeps a short entry for each key. Only if those entries exceed its memory
+//! does it take several passes. Each pass then scans the whole range, and selects the keys that come next in
+//! the requested order.
+//!
+//! A sort begins with a little memory, for which it need not ask. If that is too little, it waits for a grant
+//! and starts over.
+//!
+//! # Invariants
+//!
+//! Writes sort too, without a grant. How many rows such a sort reads, and whether it completes, decides the
+//! reply that a session stores. So both must stay the same in all builds.
 
 use std::cmp::Ordering;
 
-use aspen_model::{KeyValue, RangeRequest, SortOrder, SortTarget};
+use aspen_model::{KeyValue, RangeRequest, Revision, SortOrder, SortTarget};
 use bytes::Bytes;
 
 use super::scan::{Pause, Scan};
 use super::{Source, is_within};
-use crate::mvcc::encoding::KeyMeta;
+use crate::mvcc::encoding::{ChangeId, KeyMeta};
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
+use crate::mvcc::tables::Tables;
 
-/// The initial memory limit for the keys that one pass of a sort selects, in bytes. `grant_memory` raises the
-/// limit. While a pass scans the range, it may hold twice the limit before it drops the keys that sort last.
-const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
+/// The memory for the keys that a sort selects without a grant, in bytes. While it scans the range, it may
+/// hold twice as much before it drops the keys that sort last. Must stay stable.
+const SMALL_BYTES: usize = if cfg!(test) { 3 * WHOLE_ENTRY_BYTES } else { 32 * 1024 };
 
-/// The most bytes of keys that one pass of a sort may select, however much memory `grant_memory` gives it.
-const LARGE_BYTES: usize = if cfg!(test) { 5 * ENTRY_BYTES } else { 32 * 1024 * 1024 };
+/// The least memory that is worth a grant.
+pub const SORT_GRANT_MIN_BYTES: usize = 4 * SMALL_BYTES;
 
-/// The memory that a sort needs for each key that it holds, in addition to the bytes of the key and its
-/// value.
-const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
+/// The most memory that a sort uses, whatever it is granted. It holds the entries of 1.6 million keys.
+pub const SORT_GRANT_MAX_BYTES: usize = 64 * 1024 * 1024;
 
-/// Limits the values that one step of a sort by value reads: this many bytes for each row in the step's row
-/// budget. That many bytes take about as long to read as a row.
+/// What an entry with its key and metadata counts for, in addition to the bytes of the key and the value.
+/// Must stay stable.
+const WHOLE_ENTRY_BYTES: usize = 168;
+
+/// What the allocator adds to a value that an entry holds.
+const ALLOCATION_BYTES: usize = 32;
+
+/// Limits the values that one step of a sort reads: this many bytes for each row in the step's row budget.
+/// That many bytes take about as long to read as a row.
 const ROW_BYTES: usize = 512;
 
-/// A key to be sorted, with its metadata. It includes the value only if the keys are sorted by value.
-pub(super) type Entry = (KeyValue, KeyMeta);
+/// A key to be sorted.
+#[derive(Clone, Debug)]
+struct Entry {
+    rank: Rank,
+    /// The number of keys before this one in the range. It breaks ties, and is the same in every pass.
+    position: u64,
+    key: Key,
+}
+
+/// What a key is sorted by.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Number(u64),
+    Value(Box<[u8]>),
+}
+
+#[derive(Clone, Debug)]
+enum Key {
+    /// The key and its metadata, which a sort without a grant keeps.
+    Whole(Box<(Bytes, KeyMeta)>),
+    /// The change whose row has the key and its metadata. A nested [`ChangeId`] would add padding.
+    InChange { revision: Revision, sub: u32 },
+}
 
 /// A requested sort order other than ascending by key, which is the table's own order.
 #[derive(Clone, Copy, Debug)]
@@ -55,13 +91,19 @@ impl Order {
             SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
             SortTarget::Value => left.value.cmp(&right.value),
         };
-        let ordering = if self.descends { ordering.reverse() } else { ordering };
-        ordering.then_with(|| left.key.cmp(&right.key))
+        self.direct(ordering).then_with(|| left.key.cmp(&right.key))
+    }
+
+    fn compare_entries(self, left: &Entry, right: &Entry) -> Ordering {
+        self.direct(left.rank.cmp(&right.rank)).then(left.position.cmp(&right.position))
+    }
+
+    fn direct(self, ordering: Ordering) -> Ordering {
+        if self.descends { ordering.reverse() } else { ordering }
     }
 }
 
-/// The state of a range read that returns its keys in a requested sort order. Each pass scans the whole range
-/// and selects the keys that come next in that order.
+/// The state of a range read that returns its keys in a requested sort order.
 #[derive(Clone, Debug)]
 pub(super) struct Sort {
     order: Order,
@@ -75,11 +117,11 @@ pub(super) struct Sort {
     entries_bytes: usize,
     /// The last key, in sort order, that earlier passes have selected. The next pass considers only keys that
     /// sort after it.
-    after: Option<KeyValue>,
+    after: Option<Entry>,
     /// The first key, in sort order, that this pass has dropped for lack of memory or because of the
     /// request's limit. Keys that sort after it are ignored for the rest of the pass.
-    cutoff: Option<KeyValue>,
-    max_bytes: usize,
+    cutoff: Option<Entry>,
+    granted_bytes: Option<usize>,
     needs_memory: bool,
     /// The number of keys in the range, once a pass is complete.
     pub(super) count: u64,
@@ -95,10 +137,15 @@ impl Sort {
             entries_bytes: 0,
             after: None,
             cutoff: None,
-            max_bytes: SMALL_BYTES,
+            granted_bytes: None,
             needs_memory: false,
             count: 0,
         }
+    }
+
+    /// Returns a scan of the whole range, unless this sort may already have returned a key.
+    pub(super) fn unsorted(&self) -> Option<Scan> {
+        self.after.is_none().then(|| self.whole.clone())
     }
 
     /// Whether the sort is paused until [`Self::grant_memory`] gives it more memory.
@@ -107,8 +154,10 @@ impl Sort {
     }
 
     pub(super) fn grant_memory(&mut self, bytes: usize) {
-        assert!(bytes / 2 > SMALL_BYTES, "a grant is more than a sort has without asking");
-        (self.max_bytes, self.needs_memory) = (LARGE_BYTES.min(bytes / 2), false);
+        assert!(bytes >= SORT_GRANT_MIN_BYTES, "a grant is more than a sort has without asking");
+        // Tests take several passes over a few keys.
+        let max_bytes = if cfg!(test) { 10 * size_of::<Entry>() } else { SORT_GRANT_MAX_BYTES };
+        (self.granted_bytes, self.needs_memory) = (Some(bytes.min(max_bytes)), false);
     }
 
     /// Continues the current pass, which scans the whole range to select the next keys in sort order, at most
@@ -129,22 +178,21 @@ impl Sort {
             if value_bytes_left == 0 || self.needs_memory {
                 return Ok(false);
             }
-            self.count += 1;
             if is_within(request, &live) {
-                let is_by_value = self.order.target == SortTarget::Value;
-                let value = if is_by_value { read::value(source.tables, key, &live)? } else { Bytes::new() };
-                value_bytes_left = value_bytes_left.saturating_sub(value.len());
-                self.consider((read::key_value(key, live, value), live), wanted);
+                let entry = self.entry(source.tables, key, live)?;
+                value_bytes_left = value_bytes_left.saturating_sub(entry.value().map_or(0, <[u8]>::len));
+                self.consider(entry, wanted);
             }
+            self.count += 1;
             Ok(true)
         })?;
         if pause == Pause::Ended {
-            self.prune(wanted);
+            self.prune(wanted, self.granted_bytes.unwrap_or(SMALL_BYTES));
         }
         if self.needs_memory {
             self.begin_pass();
         } else if pause == Pause::Ended {
-            self.after = self.entries.last().map(|(kv, _)| kv.clone());
+            self.after = self.entries.last().cloned();
             self.entries.reverse();
         } else {
             self.pass = Some(pass);
@@ -152,9 +200,27 @@ impl Sort {
         Ok(self.pass.is_none())
     }
 
-    /// The next key to return in sort order, or `None` if the keys selected by the last pass are used up.
-    pub(super) fn peek(&self) -> Option<&Entry> {
-        self.entries.last()
+    /// Whether all keys that the last pass selected have been returned.
+    pub(super) fn is_drained(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The next key in sort order. Returns `None` if there is none, or if it must be read and no rows are
+    /// left.
+    pub(super) fn peek(
+        &self,
+        tables: &Tables,
+        rows_left: &mut usize,
+    ) -> Result<Option<(Bytes, KeyMeta)>, StateError> {
+        match self.entries.last().map(|entry| &entry.key) {
+            Some(Key::Whole(whole)) => Ok(Some((**whole).clone())),
+            Some(&Key::InChange { revision, sub }) if *rows_left > 0 => {
+                let (key, live, row_bytes) = read::put_at(tables, ChangeId { revision, sub })?;
+                *rows_left = rows_left.saturating_sub(1 + row_bytes / ROW_BYTES);
+                Ok(Some((key, live)))
+            }
+            _ => Ok(None),
+        }
     }
 
     pub(super) fn advance(&mut self) {
@@ -171,43 +237,80 @@ impl Sort {
         self.pass = Some(self.whole.clone());
     }
 
+    /// The entry for the key that the pass has reached.
+    fn entry(&self, tables: &Tables, key: &[u8], live: KeyMeta) -> Result<Entry, StateError> {
+        let ChangeId { revision, sub } = live.changed;
+        let rank = match self.order.target {
+            SortTarget::Key => Rank::Number(self.count),
+            SortTarget::Version => Rank::Number(live.version),
+            SortTarget::Create => Rank::Number(live.create_revision.0),
+            SortTarget::Mod => Rank::Number(revision.0),
+            SortTarget::Value => Rank::Value(Vec::from(read::value(tables, key, &live)?).into()),
+        };
+        let key = match self.granted_bytes {
+            Some(_) => Key::InChange { revision, sub },
+            None => Key::Whole(Box::new((Bytes::copy_from_slice(key), live))),
+        };
+        Ok(Entry { rank, position: self.count, key })
+    }
+
     fn consider(&mut self, entry: Entry, wanted: usize) {
-        let compared_with = |other: &KeyValue| self.order.compare(&entry.0, other);
+        let compared_with = |other: &Entry| self.order.compare_entries(&entry, other);
         if self.after.as_ref().is_some_and(|after| compared_with(after).is_le())
             || self.cutoff.as_ref().is_some_and(|cutoff| compared_with(cutoff).is_ge())
         {
             return;
         }
-        self.entries_bytes += bytes(&entry);
+        self.entries_bytes += entry.bytes();
         self.entries.push(entry);
-        if self.entries.len() / 2 >= wanted || self.entries_bytes / 2 >= self.max_bytes {
-            self.prune(wanted);
+        let (full_bytes, kept_bytes) = match self.granted_bytes {
+            Some(bytes) => (bytes, bytes / 4 * 3),
+            None => (2 * SMALL_BYTES, SMALL_BYTES),
+        };
+        if self.entries.len() / 2 >= wanted || self.entries_bytes >= full_bytes {
+            self.prune(wanted, kept_bytes);
         }
     }
 
     /// Sorts the collected keys and keeps only the first ones: at most `wanted`, and no more than fit into
-    /// the sort's memory limit. The first key is kept even if it alone exceeds that limit. The first key that
-    /// is dropped becomes `cutoff`.
-    fn prune(&mut self, wanted: usize) {
-        self.entries.sort_unstable_by(|(left, _), (right, _)| self.order.compare(left, right));
+    /// `max_bytes`. The first key is kept even if it alone exceeds that limit. The first key that is dropped
+    /// becomes `cutoff`.
+    fn prune(&mut self, wanted: usize, max_bytes: usize) {
+        self.entries.sort_unstable_by(|left, right| self.order.compare_entries(left, right));
         let mut kept = 0;
         self.entries_bytes = 0;
         for entry in self.entries.iter().take(wanted) {
-            if self.entries_bytes + bytes(entry) > self.max_bytes {
-                self.needs_memory = self.max_bytes == SMALL_BYTES;
+            if self.entries_bytes + entry.bytes() > max_bytes {
+                self.needs_memory = self.granted_bytes.is_none();
                 if kept > 0 {
                     break;
                 }
             }
-            self.entries_bytes += bytes(entry);
+            self.entries_bytes += entry.bytes();
             kept += 1;
         }
-        if let Some((first_left_out, _)) = self.entries.drain(kept..).next() {
+        if let Some(first_left_out) = self.entries.drain(kept..).next() {
             self.cutoff = Some(first_left_out);
         }
     }
 }
 
-fn bytes((kv, _): &Entry) -> usize {
-    kv.key.len() + kv.value.len() + ENTRY_BYTES
+impl Entry {
+    fn value(&self) -> Option<&[u8]> {
+        match &self.rank {
+            Rank::Number(_) => None,
+            Rank::Value(value) => Some(value),
+        }
+    }
+
+    /// The memory that this entry counts for.
+    fn bytes(&self) -> usize {
+        match (&self.key, self.value()) {
+            (Key::Whole(whole), value) => WHOLE_ENTRY_BYTES + whole.0.len() + value.map_or(0, <[u8]>::len),
+            (Key::InChange { .. }, None) => size_of::<Self>(),
+            (Key::InChange { .. }, Some(value)) => size_of::<Self>() + ALLOCATION_BYTES + value.len(),
+        }
+    }
 }
+
+const _: () = assert!(size_of::<Entry>() <= 40, "`SORT_GRANT_MAX_BYTES` and the manual count on this size");

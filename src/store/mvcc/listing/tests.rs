@@ -139,6 +139,16 @@ fn sorted_list_that_no_pass_holds_is_complete() {
     assert_eq!((listing.count(), listing.more()), (50, false));
 }
 
+#[test]
+fn sorted_list_without_a_limit_is_measured_in_one_scan() {
+    let tables = filled(50);
+    let sorted = RangeRequest { sort_target: SortTarget::Mod.into(), ..descending(KeyRange::all()) };
+    let (by_key, _) = measure(&tables, KeyRange::all().into());
+    let (listing, steps) = measure(&tables, sorted);
+    assert_eq!((listing.measured_bytes(), listing.count()), (by_key.measured_bytes(), 50));
+    assert_eq!((steps, listing.needs_sort_memory()), (1, false));
+}
+
 /// Measures a range in small steps. Returns the listing, and the number of steps.
 fn measure(tables: &Tables, request: RangeRequest) -> (Listing, usize) {
     let source = Source::new(tables, Head::load(tables).unwrap().revisions, None);
