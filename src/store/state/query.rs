@@ -14,11 +14,15 @@ use aspen_model::{
 use crate::apply::{self, Failure};
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
-use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source, is_get};
+use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
 
 /// The most bytes of keys and values that the first step of a query returns. Most replies are smaller, and so
 /// need only that one step.
 pub const FIRST_STEP_MAX_BYTES: usize = 64 * 1024;
+
+/// The most rows that the first step of a get reads. A get at a revision reads one for each later version of
+/// its key. Beyond these it continues among the scans, so that it holds up no other get.
+const GET_MAX_ROWS: usize = 64;
 
 /// What a node reads from its own state to answer a client.
 #[derive(Clone, Debug)]
@@ -54,11 +58,6 @@ impl Query {
         matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
     }
 
-    /// Whether the query reads the newest value of one key.
-    pub(crate) fn is_get(&self) -> bool {
-        matches!(self, Self::Range(range) | Self::Page(range) if is_get(range))
-    }
-
     /// Whether `response` is the variant that this query produces, such as a range response for a range read.
     pub fn is_answered_by(&self, response: &Response) -> bool {
         match self {
@@ -84,7 +83,8 @@ impl Query {
         source: &Source<'_>,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<Result<PartialResponse, KvError>, StateError> {
-        self.run_within(source, Allowance { bytes: FIRST_STEP_MAX_BYTES, rows: STEP_MAX_ROWS }, is_wanted)
+        let rows = if self.is_of_one_key() { GET_MAX_ROWS } else { STEP_MAX_ROWS };
+        self.run_within(source, Allowance { bytes: FIRST_STEP_MAX_BYTES, rows }, is_wanted)
     }
 
     pub(crate) fn run_within(

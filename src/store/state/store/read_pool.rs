@@ -1,7 +1,7 @@
 //! Runs reads of the store for async tasks. A task reads a single key itself if the key is in memory, because
 //! it was written or read recently. All other reads may block on the disk, so they are queued for separate
-//! threads, and never run on the runtime's worker threads. There are two queues, so that no get of a newest
-//! value waits behind a scan.
+//! threads, and never run on the runtime's worker threads. There are two queues, so that no get
+//! waits behind a scan.
 //!
 //! Normally one thread answers all reads of a queue, because waking a thread for each read costs more than
 //! the read itself. If a read is not answered within `READ_HELP_AFTER_MS`, the disk is slow or hangs, and
@@ -105,7 +105,7 @@ impl OpenStore {
             }
         }
         let store = self.store.clone();
-        let is_get = query.borrow().is_get();
+        let is_get = query.borrow().is_of_one_key();
         let priority = if is_get { ReadPriority::Get } else { ReadPriority::Last };
         self.read_on_pool(priority, move |tables, is_wanted| {
             let caching = is_get.then(|| tables.clone().with_row_cache(&store.row_cache));
