@@ -119,7 +119,7 @@ async fn indexes(log: &DiskLog) -> Vec<u64> {
 /// Forgets the tail, so that reads must go to disk.
 fn drop_tail(log: &DiskLog) {
     let mut state = log.shared.lock();
-    state.view.shrink_tail(0);
+    state.view.shrink_tail(0, None);
     assert_eq!(state.view.tail_bytes(), 0, "everything is on disk");
 }
 

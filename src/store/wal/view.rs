@@ -272,10 +272,12 @@ impl LogView {
         self.flushed.checked_sub(1)
     }
 
-    /// Evicts the oldest entries from memory until at most `max_bytes` are left. Entries that are not on disk
-    /// yet stay.
-    pub(crate) fn shrink_tail(&mut self, max_bytes: usize) {
-        while self.tail_bytes > max_bytes && self.tail_first() < self.flushed {
+    /// Evicts the oldest entries from memory until at most `max_bytes` are left, and none up to the index
+    /// `checkpointed`, whose bytes the state's caches hold. Entries that are not on disk yet stay.
+    pub(crate) fn shrink_tail(&mut self, max_bytes: usize, checkpointed: Option<u64>) {
+        while (self.tail_bytes > max_bytes || Some(self.tail_first()) <= checkpointed)
+            && self.tail_first() < self.flushed
+        {
             self.drop_front();
         }
         assert!(self.tail_first() <= self.flushed.max(self.first), "the tail holds every unflushed entry");
@@ -371,7 +373,11 @@ mod tests {
         view.append(&blanks(1, 0..4)).unwrap();
         let first_two = Position { epoch: 0, next: 2 };
         view.set_flushed(first_two);
-        view.shrink_tail(0);
+        view.shrink_tail(usize::MAX, Some(0));
+        assert_eq!(view.tail_first(), 1);
+        view.shrink_tail(usize::MAX, Some(3));
+        assert_eq!(view.tail_first(), 2);
+        view.shrink_tail(0, None);
         assert_eq!((view.tail_first(), view.flushed()), (2, Some(1)));
         assert_eq!(view.read_tail(&(2..4), usize::MAX).len(), 2);
         assert_eq!(view.read_tail(&(2..4), 1).len(), 1, "one entry at least");

@@ -173,7 +173,7 @@ impl Writer {
         view.vote = catalog.start.vote;
         view.saved_committed = self.committed;
         view.set_flushed(self.position);
-        view.shrink_tail(memory.log_tail_bytes);
+        view.shrink_tail(memory.log_tail_bytes, self.shared.watermarks.checkpointed());
         self.shared.watermarks.set_flushed(view.flushed());
         #[cfg(test)]
         state.observed.count_sync();
@@ -185,7 +185,7 @@ impl Writer {
     ///
     /// - Write the commit marker, which proves that the last write is on disk.
     /// - Do one step of preparing the next segment.
-    /// - Sync the ID of the last committed entry.
+    /// - Drop the checkpointed entries from memory, and sync the ID of the last committed entry.
     fn chore(&mut self) -> io::Result<()> {
         if self.files.is_unmarked() {
             return self.files.write_commit_marker(self.newest_committed(), Durability::Unsynced);
@@ -194,6 +194,7 @@ impl Writer {
             return self.files.prepare(0, Need::Later);
         }
         self.files.try_again();
+        self.shared.lock().view.shrink_tail(usize::MAX, self.shared.watermarks.checkpointed());
         self.save_committed()
     }
 

@@ -20,6 +20,9 @@ const BLOCK_BYTES: usize = 16 * 1024;
 /// the newest in-memory layer for the request's changes.
 const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 
+/// The largest layer that stays in memory as a read cache while nothing is written.
+const IDLE_CACHE_MAX_BYTES: usize = 1024 * 1024;
+
 /// The only writer of the tables. A view that is taken from it sees all earlier writes, and no later ones.
 #[derive(derive_more::Deref)]
 pub(crate) struct TableWriter {
@@ -285,13 +288,20 @@ impl TableWriter {
 
     /// Returns the changes that are not on disk yet, for a checkpoint to write, or `None` if there are none.
     /// Later writes go to a new layer, so the returned changes stay fixed.
+    ///
+    /// The returned changes replace those of the last checkpoint as the read cache. If there are none, a
+    /// large read cache is dropped all the same, so that a burst of writes leaves no memory in use.
     pub(crate) fn freeze(&mut self) -> Option<FrozenChanges> {
         assert!(!self.is_partial, "a checkpoint holds only complete batches");
         let layers: Vec<StackedLayer> =
             self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
-        if layers.iter().all(|stacked| {
+        let is_idle = layers.iter().all(|stacked| {
             stacked.layer.is_empty() && stacked.spilled.is_none() && stacked.below == SAME_BELOW
-        }) {
+        });
+        if !is_idle || self.tables.layers.iter().any(|it| it.memory_bytes() > IDLE_CACHE_MAX_BYTES) {
+            self.tables = self.tables.clone().without_cache();
+        }
+        if is_idle {
             return None;
         }
         self.written.clear();

@@ -118,6 +118,7 @@ impl Store {
                     return Ok(false);
                 }
                 checkpointer.frozen = writer.freeze().map(|changes| (changes, self.summary.applied_index()));
+                self.publish_tables(&writer);
             }
             let Some((changes, last)) = &checkpointer.frozen else { break };
             if !self.log_reaches(*last, log_wait) {
