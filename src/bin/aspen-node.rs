@@ -123,6 +123,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let source = SettingsSource::new(move || load(&flags));
     let entered = runtime.enter();
     signals.follow(stop.clone(), source.asked.clone())?;
+    malloc::trim_after_bursts();
     drop(entered);
     let failure = std::env::var(FAILURE_VARIABLE).ok();
     let stage = watch::Sender::default();

@@ -1,9 +1,12 @@
-//! Tunes glibc's allocator, mainly by limiting its number of heaps (arenas).
+//! Tunes glibc's allocator: limits its number of heaps (arenas), and makes it return free memory.
 //!
 //! By default glibc gives threads their own heaps, up to eight per core, and memory that is free in one heap
 //! cannot be used by the others. In a node, one thread reads a database page and another frees it, so the
 //! heaps fragment. Without a limit, a node holds twice the memory that it uses after a minute of load, and
 //! keeps growing.
+
+#[cfg(target_env = "gnu")]
+mod trim;
 
 /// The most heaps (arenas) that glibc's allocator may create in this process.
 #[cfg(target_env = "gnu")]
@@ -37,6 +40,12 @@ pub fn limit_heaps(memory_limit_bytes: Option<u64>) {
     for (parameter, value) in settings(super::memory::limit_bytes(memory_limit_bytes)) {
         set(parameter, value);
     }
+}
+
+/// Returns the allocator's free memory to the kernel after each burst of work, until the runtime ends.
+pub fn trim_after_bursts() {
+    #[cfg(target_env = "gnu")]
+    tokio::spawn(trim::after_bursts());
 }
 
 #[cfg(target_env = "gnu")]
