@@ -1,6 +1,7 @@
 //! Colours for terminal output. Output to a pipe or a file, and JSON output, is never coloured. No
 //! information is conveyed by colour alone.
 
+use std::borrow::Cow;
 use std::env;
 use std::io::{self, IsTerminal};
 
@@ -44,20 +45,12 @@ impl Colours {
         paint(if self.stderr { style } else { Style::new() }, text)
     }
 
-    /// Colours the roles and states in a table row. `line` is the row after padding, so the colour codes
-    /// cannot disturb the alignment of the columns.
-    pub(super) fn row(self, header: &[&str], cells: &[String], mut line: &str) -> String {
-        let mut painted = String::new();
-        for (column, cell) in header.iter().zip(cells) {
-            let Some((padding, rest)) = line.split_once(cell.as_str()) else { break };
-            painted += padding;
-            match *column {
-                "ROLE" | "STATE" | "DISK" => painted += &self.out(state(cell).0, cell),
-                _ => painted += cell,
-            }
-            line = rest;
+    /// Colours a cell of a table if its column has roles or states.
+    pub(super) fn cell<'c>(self, column: &str, cell: &'c str) -> Cow<'c, str> {
+        match column {
+            "ROLE" | "STATE" | "DISK" => self.out(state(cell).0, cell).into(),
+            _ => cell.into(),
         }
-        painted + line
     }
 }
 

@@ -7,6 +7,7 @@
 //! - Errors and notes are always escaped, because the standard error often ends up in a log. Passwords in
 //!   them are hidden, except by `note_with_keys`.
 
+use std::borrow::Cow;
 use std::io::{self, Read, Write};
 
 use anstyle::Style;
@@ -15,8 +16,8 @@ pub(super) use aspen_client::printable::bytes as readable;
 use aspen_model::KeyValue;
 use aspen_model::json::{Encoding, ErrorForm, FormError, KeyValueForm};
 use chrono::{DateTime, SecondsFormat, Utc};
-use comfy_table::{Table, presets};
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr;
 
 use super::colour::{BAD, Colours, STRONG};
 use super::error::CliError;
@@ -142,13 +143,14 @@ impl Terminal<'_> {
             self.highlighted("", (STRONG, &header.join("  ")), "")?;
             return rows.iter().try_for_each(|row| Ok(writeln!(self.stdout, "{}", row.join("  "))?));
         }
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_header(header.to_vec()).add_rows(&rows);
-        let mut lines = table.lines();
-        self.highlighted("", (STRONG, lines.next().unwrap_or_default().trim_end()), "")?;
-        for (number, line) in lines.enumerate() {
-            let cells = rows.get(number).map(Vec::as_slice).unwrap_or_default();
-            writeln!(self.stdout, "{}", self.colours.row(header, cells, line.trim_end()))?;
+        let mut widths: Vec<usize> = header.iter().map(|name| name.width()).collect();
+        for row in &rows {
+            widths.iter_mut().zip(row).for_each(|(width, cell)| *width = cell.width().max(*width));
+        }
+        self.highlighted("", (STRONG, &aligned(header, &widths, |_, name| name.into())), "")?;
+        for row in &rows {
+            let line = aligned(row, &widths, |column, cell| self.colours.cell(header[column], cell));
+            writeln!(self.stdout, "{line}")?;
         }
         Ok(())
     }
@@ -173,6 +175,21 @@ impl Terminal<'_> {
             writeln!(self.stderr, "{message}\n  {}", printable::message(&body.action)).ok();
         }
     }
+}
+
+/// Returns one line of a table. `paint` gets each cell with the number of its column.
+fn aligned(
+    cells: &[impl AsRef<str>],
+    widths: &[usize],
+    paint: impl Fn(usize, &str) -> Cow<'_, str>,
+) -> String {
+    let mut line = String::from(" ");
+    for (column, (cell, width)) in cells.iter().map(AsRef::as_ref).zip(widths).enumerate() {
+        line += &paint(column, cell);
+        line.extend(std::iter::repeat_n(' ', width - cell.width() + 2));
+    }
+    line.truncate(line.trim_end().len());
+    line
 }
 
 /// JSON that contains keys or values, with a field that names their encoding.
