@@ -45,7 +45,7 @@ pub(crate) async fn describe(
     let others: Vec<_> =
         dialer.book().all().iter().filter_map(|peer| Other::of(peer, dialer, fixed)).collect();
     // A node that is down would count as closed for a while after its return.
-    let connected = others.iter().filter(|other| !dialer.connections_of(other.key).is_empty());
+    let connected = others.iter().filter(|other| dialer.is_connected(other.key));
     let limit = Duration::from_millis(PROBE_TIMEOUT_MS);
     let probe = |target: &Target| dialer.endpoint.is_open(target.key, target.addr, limit);
     let targets = connected.flat_map(Other::targets).collect();

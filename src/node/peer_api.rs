@@ -41,7 +41,7 @@ impl PeerExchange for Exchange {
 
     fn known_peers(&self) -> Vec<KnownPeer> {
         let known = |Peer { node_id, info }: Peer| {
-            let is_connected = !self.dialer.connections_of(info.public_key).is_empty();
+            let is_connected = self.dialer.is_connected(info.public_key);
             KnownPeer {
                 node_id,
                 public_key: info.public_key,

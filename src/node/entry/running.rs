@@ -74,7 +74,7 @@ impl Running {
         let mut node = facts::observation(self.replica(), &self.tickets.metadata, settings, fresh).await;
         if !settings.names.is_empty() {
             for (key, node_id) in &node.members {
-                if !self.dialer.connections_of(*key).is_empty() {
+                if self.dialer.is_connected(*key) {
                     node.connected
                         .insert(*key, self.dialer.book().heard_of(*node_id).unwrap_or_default().addresses);
                 }

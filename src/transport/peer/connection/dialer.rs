@@ -491,7 +491,12 @@ impl Dialer {
         }
     }
 
-    /// The open connections to and from a node.
+    /// Whether any connection to or from a node is open.
+    pub fn is_connected(&self, key: PublicKey) -> bool {
+        !self.links.connections_of(key).is_empty()
+    }
+
+    /// Describes the open connections to and from a node.
     pub fn connections_of(&self, key: PublicKey) -> Vec<PeerConnection> {
         let relay = self.endpoint.relay_to(&key);
         let describe = |connection| PeerConnection::of(connection, relay.as_ref());

@@ -156,7 +156,7 @@ impl Announcer {
         let mut locations = Vec::new();
         for node_id in members {
             let Peer { info, .. } = self.dialer.endpoint.book.lookup(node_id)?;
-            if !self.dialer.connections_of(info.public_key).is_empty() {
+            if self.dialer.is_connected(info.public_key) {
                 return None;
             }
             let lost = self.dialer.links.failures.lost_for(node_id)?;

@@ -82,8 +82,7 @@ impl Gossip {
     async fn ask_who_belongs(&self) {
         let limit = self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let is_lost = |peer: &Peer| {
-            self.dialer.last_error(peer.node_id).is_some()
-                && self.dialer.connections_of(peer.info.public_key).is_empty()
+            self.dialer.last_error(peer.node_id).is_some() && !self.dialer.is_connected(peer.info.public_key)
         };
         let members = self.dialer.endpoint.book.members().into_iter();
         let members = members
