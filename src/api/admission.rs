@@ -27,4 +27,5 @@ pub(crate) mod open;
 pub(crate) mod output;
 pub(crate) mod sending;
 pub(crate) mod stalls;
+mod woken;
 pub(crate) mod write_window;

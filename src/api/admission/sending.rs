@@ -33,6 +33,7 @@ use tokio::sync::oneshot;
 use super::open::{CALL_BYTES, Charge, Priority};
 use super::output::held;
 use super::stalls::{CHECK_INTERVAL_MS, STALLED_CHECKS_COUNT, STEP_BYTES};
+use super::woken::WhenWoken;
 use crate::Shared;
 
 /// Maximum length of the chunks into which a reply is split: one HTTP/2 frame.
@@ -90,6 +91,7 @@ pub(crate) struct Transfer {
 
 struct Content {
     body: Body,
+    when_woken: WhenWoken,
     /// The bytes of the body's latest frame that were not handed to the connection yet.
     rest: Bytes,
     _share: Option<ReplyShare>,
@@ -132,7 +134,7 @@ pub(crate) fn send(
             flow,
             is_stream: streamed.is_some(),
             splits_frames: streamed != Some(Streamed::Lines) || version == Version::HTTP_2,
-            content: Some(Content { body, rest: Bytes::new(), _share: share }),
+            content: Some(Content { body, when_woken: WhenWoken::new(), rest: Bytes::new(), _share: share }),
             progress: Progress::default(),
             call: Arc::new(call),
         })))
@@ -171,12 +173,14 @@ impl HttpBody for Sending {
 
 fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Polled {
     let Transfer { shared, flow, splits_frames, content, progress, call, .. } = &mut *lock_anyway(transfer);
-    let Some(Content { body, rest, .. }) = content else {
+    let Some(Content { body, when_woken, rest, .. }) = content else {
         return Poll::Ready(Some(Err(axum::Error::new("the client has stopped reading"))));
     };
     while rest.is_empty() {
         progress.awaits_client = false;
-        match ready!(flow.enter(|| Pin::new(&mut *body).poll_frame(context))) {
+        match ready!(
+            when_woken.poll(context, |context| flow.enter(|| Pin::new(&mut *body).poll_frame(context)))
+        ) {
             Some(Ok(frame)) if frame.is_data() && *splits_frames => {
                 *rest = frame.into_data().unwrap_or_default();
             }
