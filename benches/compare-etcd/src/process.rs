@@ -11,6 +11,7 @@ use std::process::{Command as BlockingCommand, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use futures_util::future::join_all;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 use tokio::process::{Child, Command};
@@ -66,13 +67,19 @@ impl Process {
         Ok(self.child.kill().await?)
     }
 
-    /// Lets it end in order.
+    /// Lets it end in order. It is killed if that takes longer than [`STOP_TIMEOUT`].
     pub async fn stop(mut self) -> anyhow::Result<()> {
         let pid = Pid::from_raw(i32::try_from(self.pid()?)?).context("a process has an id")?;
         rustix::process::kill_process(pid, Signal::TERM)?;
         let ended = tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await;
-        ended.with_context(|| format!("a process did not stop: {}", self.last_words()))??;
+        let ended = ended.with_context(|| format!("a process did not stop: {}", self.last_words()))??;
+        ensure!(ended.success(), "a process stopped with {ended}: {}", self.last_words());
         Ok(())
+    }
+
+    /// Stops all at once, and waits for each even if another fails.
+    pub async fn stop_all(processes: impl IntoIterator<Item = Self>) -> anyhow::Result<()> {
+        join_all(processes.into_iter().map(Self::stop)).await.into_iter().collect()
     }
 
     /// Waits until it has done its work. Returns what it said.

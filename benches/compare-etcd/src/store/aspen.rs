@@ -175,10 +175,7 @@ impl AspenCluster {
 
     /// Stops the nodes in order, and leaves their data.
     pub async fn stop(self) -> anyhow::Result<()> {
-        for node in self.nodes {
-            node.server.stop().await?;
-        }
-        Ok(())
+        Process::stop_all(self.nodes.into_iter().map(|node| node.server)).await
     }
 
     /// Where a node, counted from 1, keeps its data.
