@@ -4,8 +4,8 @@
 #   scripts/bench/report.sh [--quick] [--baseline DIR] [SECTION...]
 #
 # --quick runs one round of small loads, which shows that the sections work. Its results mean little.
-# By default, these sections run, in about 12 minutes on two cores:
-#   puts-and-gets logins watchers kubernetes random-values idle bulk slow-syncs sites
+# By default, these sections run, in about 15 minutes on two cores:
+#   puts-and-gets logins watchers resume kubernetes random-values idle bulk slow-syncs sites
 # The section kubernetes needs the programs of Kubernetes, or micromamba to install them. It records their values once,
 # as kubernetes-values.txt in the build directory.
 # These run only if they are named:
@@ -16,7 +16,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-SECTIONS=(puts-and-gets logins watchers kubernetes random-values idle bulk slow-syncs sites)
+SECTIONS=(puts-and-gets logins watchers resume kubernetes random-values idle bulk slow-syncs sites)
 OPTIONAL_SECTIONS=(large-data instructions)
 
 usage() {
@@ -98,7 +98,7 @@ large_data() {
 section() {
   case $1 in
     puts-and-gets)
-      loads --only 't, 1 ' --only 't, 256' &&
+      loads --only 't, 1 ' --only 't, 256' --only older &&
         table 'Puts and gets' ': (op/s|p99 ms|CPU .*)$'
       ;;
     logins)
@@ -108,6 +108,10 @@ section() {
     watchers)
       loads --only watchers &&
         table 'Watchers' ': (median ms|p99 ms|CPU .*|peak MB)$'
+      ;;
+    resume)
+      loads --only resume &&
+        table 'Watches that resume' ': (median ms|CPU .*)$'
       ;;
     kubernetes)
       record_values && loads --values "$values" --only 'real values' &&

@@ -18,7 +18,9 @@ use crate::loads::kubernetes::{LISTED_OBJECTS, Objects};
 use crate::loads::leases::Step;
 use crate::loads::logins::{self, Credential};
 use crate::loads::small::{KEYS, Small, VALUE_BYTES};
-use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, STEADY_PUTS_IN_FLIGHT, Sizes, bulk, watchers};
+use crate::loads::{
+    Content, IN_FLIGHT, Load, OBJECT_BYTES, STEADY_PUTS_IN_FLIGHT, Sizes, bulk, resume, watchers,
+};
 use crate::perf_stat::PerfStat;
 use crate::store::access::{Access, enable_passwords};
 use crate::store::{Nodes, until_ok};
@@ -54,6 +56,9 @@ const FIXED_GETS_FACTOR: u64 = 6;
 /// Such a load has fewer keys, because storing them under Valgrind takes long.
 const FIXED_KEYS: u64 = 1_000;
 
+/// Checkpoints that follow the one with the older keys. Aspen keeps the keys of the last one in memory.
+const LATER_CHECKPOINTS: u32 = 2;
+
 /// A cluster, one connection to each of its nodes, and what the loads have stored in it.
 pub struct Bench {
     nodes: Nodes,
@@ -65,11 +70,15 @@ pub struct Bench {
     other_clients: Vec<Client>,
     values: Values,
     has_small_keys: bool,
+    has_older_keys: bool,
     created: Objects,
     real: Option<Objects>,
     updated: Objects,
     listed: Objects,
     watchers: Vec<WatchStream>,
+    /// The revision at which watches resume, once their history is written.
+    resume_revision: Option<i64>,
+    resumed: Vec<resume::Stream>,
 }
 
 impl Bench {
@@ -84,11 +93,14 @@ impl Bench {
             sizes,
             values: Values::random(VALUE_BYTES),
             has_small_keys: false,
+            has_older_keys: false,
             created: Objects::new("/registry/pods/", Values::random(OBJECT_BYTES..OBJECT_BYTES + 1)),
             real: real.map(|values| Objects::new("/registry/real/", values)),
             updated: Objects::new("/registry/deployments/", Values::random(2_048..6_145)),
             listed: Objects::new("/registry/configmaps/", Values::random(1_024..1_025)),
             watchers: Vec::new(),
+            resume_revision: None,
+            resumed: Vec::new(),
         })
     }
 
@@ -102,7 +114,9 @@ impl Bench {
             }
         }
         // The checkpoint of an empty cluster is small, and matters only beside no load at all.
-        let has_data = self.has_small_keys || self.updated.count() + self.listed.count() > 0;
+        let has_data = self.has_small_keys
+            || self.resume_revision.is_some()
+            || self.updated.count() + self.listed.count() > 0;
         let delay = if loads.contains(&Load::Idle) {
             IDLE_DELAY
         } else if has_data {
@@ -116,10 +130,11 @@ impl Bench {
     async fn fill(&mut self, load: Load) -> anyhow::Result<()> {
         let (objects, wanted) = match load {
             Load::Put(_) | Load::PausedPut | Load::SteadyPuts | Load::Get(_) | Load::StaleGet(_) => {
-                if !std::mem::replace(&mut self.has_small_keys, true) {
-                    let small = self.small(IN_FLIGHT);
-                    Small { until: Until::Count(small.keys), ..small }.fill(&self.values).await?;
-                }
+                return self.fill_small_keys().await;
+            }
+            Load::OlderGet(_) => return self.fill_older_keys().await,
+            Load::Resume => {
+                self.resume_revision = Some(resume::write_history(&self.clients, &self.values).await?);
                 return Ok(());
             }
             Load::Login(credential) => return self.prepare_logins(credential).await,
@@ -137,6 +152,27 @@ impl Bench {
             Load::List => (&mut self.listed, LISTED_OBJECTS),
         };
         objects.create(&self.clients, wanted - objects.count()).await.map(drop)
+    }
+
+    async fn fill_small_keys(&mut self) -> anyhow::Result<()> {
+        if !std::mem::replace(&mut self.has_small_keys, true) {
+            let small = self.small(IN_FLIGHT);
+            Small { until: Until::Count(small.keys), ..small }.fill(&self.values).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the small keys, and causes later checkpoints with puts of another key. No load of the same
+    /// cluster may write the small keys again.
+    async fn fill_older_keys(&mut self) -> anyhow::Result<()> {
+        if !std::mem::replace(&mut self.has_older_keys, true) {
+            self.fill_small_keys().await?;
+            for _ in 0..LATER_CHECKPOINTS {
+                tokio::time::sleep(self.nodes.write_delay).await;
+                self.clients[0].put("later", "", None).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Stores the key that new clients read, and logs in once at each node, so that all measured logins are
@@ -286,7 +322,7 @@ impl Bench {
                 Small { until: steady, ..self.small(STEADY_PUTS_IN_FLIGHT) }.put(values).await
             }
             Load::SteadyUpdates => self.updated.update(clients, steady).await,
-            Load::Get(in_flight) => self.gets(in_flight).get(options).await,
+            Load::Get(in_flight) | Load::OlderGet(in_flight) => self.gets(in_flight).get(options).await,
             Load::StaleGet(in_flight) => self.gets(in_flight).get(options.with_serializable()).await,
             Load::Idle => {
                 idle(self.sizes.duration.map_or(1, |time| time.as_secs()) * IDLE_DURATION_FACTOR).await
@@ -320,6 +356,10 @@ impl Bench {
                 logins::run(self.access(credential)?, &self.nodes.endpoints, until).await
             }
             Load::Event => watchers::events(&clients[0], &mut self.watchers, self.sizes.events).await,
+            Load::Resume => {
+                let start = self.resume_revision.context("the watches have no history")?;
+                resume::run(clients, start, &mut self.resumed).await
+            }
             Load::List => self.listed.lists(clients, Until::Count(LISTS)).await,
             Load::Lease(step) => step.run(clients).await,
         };
@@ -355,7 +395,8 @@ impl Bench {
     /// Time after a load within which its deferred work begins.
     fn deferral(&self, load: Load) -> Duration {
         match load {
-            Load::Get(_) | Load::StaleGet(_) | Load::Login(_) | Load::Idle => Duration::ZERO,
+            Load::Get(_) | Load::OlderGet(_) | Load::StaleGet(_) => Duration::ZERO,
+            Load::Login(_) | Load::Resume | Load::Idle => Duration::ZERO,
             Load::PagedList(_) | Load::WholeList(_) | Load::List | Load::Lease(Step::List) => Duration::ZERO,
             _ => self.nodes.write_delay,
         }

@@ -5,6 +5,7 @@ pub mod kubernetes;
 pub mod leases;
 pub mod light;
 pub mod logins;
+pub mod resume;
 pub mod small;
 pub mod watchers;
 
@@ -15,6 +16,7 @@ use etcd_client::{Client, KvClient};
 use self::bulk::BULK_VALUE_BYTES;
 use self::kubernetes::{LISTED_OBJECTS, PAGE_OBJECTS};
 use self::leases::LEASES;
+use self::resume::RESUMED_WATCHES;
 use self::watchers::WATCHERS;
 
 /// Requests in flight, where a load's name gives no number.
@@ -53,6 +55,8 @@ pub enum Load {
     /// Many puts in flight for a long time, after as long a time of the same load.
     SteadyPuts,
     Get(usize),
+    /// Gets of keys that were written several checkpoints ago, and that Aspen therefore reads from its file.
+    OlderGet(usize),
     StaleGet(usize),
     /// No requests. An operation is one second.
     Idle,
@@ -73,6 +77,8 @@ pub enum Load {
     /// New clients that log in and read a key.
     Login(logins::Credential),
     Event,
+    /// Watches of quiet keys that start far back in the history.
+    Resume,
     List,
     Lease(leases::Step),
 }
@@ -100,6 +106,7 @@ impl Load {
             Self::SteadyPuts => format!("steady puts, {STEADY_PUTS_IN_FLIGHT} in flight"),
             Self::SteadyUpdates => format!("steady updates, {} objects", sizes.objects),
             Self::Get(in_flight) => format!("get, {in_flight} in flight"),
+            Self::OlderGet(in_flight) => format!("get of older keys, {in_flight} in flight"),
             Self::StaleGet(in_flight) => format!("stale read, {in_flight} in flight"),
             Self::Idle => "idle, for each second".to_owned(),
             Self::Create(content) => format!("create, {}", content.name()),
@@ -115,6 +122,7 @@ impl Load {
             }
             Self::Login(credential) => format!("login with {}", credential.name()),
             Self::Event => format!("event to {WATCHERS} watchers"),
+            Self::Resume => format!("{RESUMED_WATCHES} watches resume"),
             Self::List => format!("list of {LISTED_OBJECTS} objects of 1 KiB in pages of {PAGE_OBJECTS}"),
             Self::Lease(step) => format!("{LEASES} leases, {step}"),
         }

@@ -17,6 +17,7 @@ use compare_etcd::loads::leases::Step;
 use compare_etcd::loads::logins::Credential;
 use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine::Figures;
+use compare_etcd::process::Process;
 use compare_etcd::store::aspen::{self, AspenCluster, Launch};
 use compare_etcd::store::etcd::{self, EtcdCluster};
 use compare_etcd::store::{Cluster, Nodes, Store};
@@ -40,8 +41,8 @@ struct Arguments {
     /// unless --only names them.
     #[arg(long)]
     quick: bool,
-    /// Only loads whose names contain this, such as "put, 256", "idle", "real", "one reply" or "watchers".
-    /// Can be repeated.
+    /// Only loads whose names contain this, such as "put, 256", "older", "idle", "real", "one reply",
+    /// "watchers" or "resume". Can be repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Leave out the other store.
@@ -147,7 +148,8 @@ async fn compare(
             for &store in &stores {
                 let data = tempfile::tempdir_in(dir)?;
                 let measure = async |mut nodes: Nodes| {
-                    if arguments.no_costs {
+                    // Keys become older only by waiting for checkpoints.
+                    if arguments.no_costs && !matches!(loads[0], Load::OlderGet(_)) {
                         nodes.write_delay = Duration::ZERO;
                     }
                     let bench = Bench::new(nodes, data.path(), arguments.sizes(), real.clone()).await?;
@@ -181,12 +183,18 @@ async fn with_cluster(
         launch.programs.clone_from(programs);
     }
     launch.node_flags.get_or_insert_default().push_str(&format!(" --threads {threads}"));
-    if arguments.plain {
+    // The nodes end in order, because a build that records a profile writes it only then.
+    let (measured, stopped) = if arguments.plain {
         let cluster = AspenCluster::start(&launch, dir).await?;
-        return measure(cluster.nodes().await?).await;
+        (measure(cluster.nodes().await?).await, cluster.stop().await)
+    } else {
+        let (servers, nodes) = aspen::start_secured(&launch, dir).await?;
+        (measure(nodes).await, Process::stop_all(servers).await)
+    };
+    if let Err(error) = stopped {
+        eprintln!("{store}: {error:#}");
     }
-    let (_servers, nodes) = aspen::start_secured(&launch, dir).await?;
-    measure(nodes).await
+    measured
 }
 
 async fn run(
@@ -264,6 +272,7 @@ impl Arguments {
             groups.push(vec![Load::Update]);
         } else {
             groups.extend([
+                [1, 256].map(Load::OlderGet).into(),
                 vec![Load::Idle],
                 vec![Load::SteadyPuts],
                 vec![Load::SteadyUpdates],
@@ -275,6 +284,8 @@ impl Arguments {
             if !self.plain {
                 groups.push(vec![Load::Login(Credential::Token), Load::Login(Credential::Password)]);
             }
+            // It comes last, because a build whose watches never catch up ends the run.
+            groups.push(vec![Load::Resume]);
         }
         if self.quick && self.only.is_empty() {
             for loads in &mut groups {
