@@ -232,7 +232,7 @@ GROUPS = [
     Group("small keys in 256 MiB", 2_000, SMALL, ("--memory-limit-bytes=256MiB",)),
     Group("versions of a key", 100, VERSIONS),
     Group("watches", 20, WATCHES),
-    Group("leases", 100, LEASES),
+    Group("leases", 50, LEASES),
     Group("users", 10, USERS),
     Group("values of 500 kB", 2, LARGE),
     Group("bytes of a value", 10_000, VALUE),

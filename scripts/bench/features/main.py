@@ -15,9 +15,8 @@ from cases import ETCD_INTERFACES, GROUPS, Case, Group
 from server import Server, aspen_command, etcd_command
 
 FACTORS = (1, 10, 100)
-# A case that only reads is repeated until it has run this often or this long, and its cheapest run counts.
-RUNS_MAX_COUNT = 3
-REPEAT_WITHIN_S = 0.3
+# A case that only reads runs twice, so that caches are warm at every size, unless it takes longer than this.
+REPEAT_WITHIN_S = 3
 # A smaller CPU time counts as this much when growth is judged, because a timer of the node can double it.
 NOISE_FLOOR_S = 0.005
 # Growth may exceed n log n by this factor, because caches are missed. Quadratic growth does so by about 7.
@@ -56,7 +55,7 @@ def measure(server: Server, case: Case) -> Cost:
             server.start()
     server.settle()
     runs = [run_once(server, case)]
-    while not case.writes and len(runs) < RUNS_MAX_COUNT and sum(run.wall_s for run in runs) < REPEAT_WITHIN_S:
+    if not case.writes and runs[0].wall_s < REPEAT_WITHIN_S:
         runs.append(run_once(server, case))
     return min(runs)
 
