@@ -71,7 +71,7 @@ build_packages() {
   done
   if [[ -z $manuals ]]; then
     manuals="$WORK/manuals"
-    cargo run --profile packages --locked --package aspen-man-pages -- "$manuals"
+    cargo run --locked --package aspen-man-pages -- "$manuals"
   fi
   mkdir "$WORK/dist"
   for arch in "${architectures[@]}"; do

@@ -302,15 +302,15 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       # libc6-dev is upgraded because the archive keeps only the source of its current version.
-      - run: sudo apt-get install -y -qq minisign umoci libc6-dev
+      - run: sudo apt-get install -y -qq minisign umoci libc6-dev protobuf-compiler
+      - run: rustup component add llvm-tools
+      # Ubuntu keeps namespaces from users who are not root. The training run and the image run as such a user.
+      - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       # This key is only for the test. The release key stays away from jobs that run the build scripts of crates.
       - run: |
           minisign -G -W -p "$RUNNER_TEMP/test.pub" -s "$RUNNER_TEMP/test.key"
           scripts/release.sh --key "$RUNNER_TEMP/test.key" dist
-      # Ubuntu keeps namespaces from users who are not root, and the image runs as such a user.
-      - run: |
-          sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
-          sudo env "PATH=$PATH" tests/e2e/packages/run.sh "$RUNNER_TEMP/test.pub" dist
+      - run: sudo env "PATH=$PATH" tests/e2e/packages/run.sh "$RUNNER_TEMP/test.pub" dist
       - run: scripts/packages/glibc-source.sh dist
       - run: cargo package --locked -p aspen-model -p aspen-client
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1

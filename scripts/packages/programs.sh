@@ -3,6 +3,8 @@
 #
 # They link glibc rather than musl, because Aspen's speed and memory are measured with glibc's allocator.
 
+source scripts/packages/profile.sh
+
 PROGRAMS=(aspen-node aspen)
 # Debian and OCI share these names.
 declare -A PACKAGE_ARCH=([x86_64]=amd64 [aarch64]=arm64)
@@ -28,26 +30,40 @@ require_rust_target() {
     stop "Rust has no standard library for $1. Run: rustup target add $triple"
 }
 
-# build_programs ARCH: only the last crate gets flags of its own, so both programs share all others.
-build_programs() {
+# compile_programs ARCH [FLAG...]: only the last crate gets the flags, so both programs share all others.
+compile_programs() {
   local triple=$1-unknown-linux-gnu cross=() program
-  is_native "$1" || cross=(--target "$triple" --config "target.$triple.linker='$1-linux-gnu-gcc'")
+  is_native "$1" || cross=(--config "target.$triple.linker='$1-linux-gnu-gcc'")
   # Cargo does not watch the object. The checksum in its name makes cargo link again after a change.
   local resolver
   resolver="$(realpath -m "$TARGET")/resolver-$1-$(cksum <scripts/packages/resolver.c | cut -d ' ' -f 1).o"
   mkdir -p "$TARGET"
   "$1-linux-gnu-gcc" -O2 -Wall -Werror -fPIE -c scripts/packages/resolver.c -o "$resolver"
   for program in "${PROGRAMS[@]}"; do
+    # With --target, RUSTFLAGS leave build scripts and macros alone.
     # Packed relocations save 1.5 MB. A linker that lacks them ignores the option.
-    cargo rustc --profile packages --locked "${cross[@]}" --package aspen --bin "$program" -- \
-      -C target-feature=+crt-static -C "link-arg=$resolver" -C link-arg=-Wl,-z,pack-relative-relocs
+    cargo rustc --profile packages --locked --target "$triple" "${cross[@]}" --package aspen --bin "$program" -- \
+      -C target-feature=+crt-static -C "link-arg=$resolver" -C link-arg=-Wl,-z,pack-relative-relocs "${@:2}"
   done
 }
 
-# built_programs ARCH: prints the directory that build_programs writes to.
-built_programs() {
-  if is_native "$1"; then echo "$TARGET/packages"; else echo "$TARGET/$1-unknown-linux-gnu/packages"; fi
+# build_programs ARCH: a profile takes a run, so the programs of another architecture are built without one.
+build_programs() {
+  local profile
+  if ! is_native "$1"; then
+    compile_programs "$1"
+    return
+  fi
+  profile="$(realpath -m "$TARGET")/packages.profdata"
+  record_profile "$1" "$profile"
+  # Only LLVM's linker reads a profile, and on ARM it is not Rust's default.
+  RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-use=$profile" compile_programs "$1" \
+    -C "link-arg=-B$(rustc --print target-libdir)/../bin/gcc-ld" -C link-arg=-fuse-ld=lld \
+    -C "link-arg=-Wl,--irpgo-profile=$profile,--bp-startup-sort=function"
 }
+
+# built_programs ARCH: prints the directory that compile_programs writes to.
+built_programs() { echo "$TARGET/$1-unknown-linux-gnu/packages"; }
 
 # install_programs ARCH FROM PREFIX
 install_programs() {
