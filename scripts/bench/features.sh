@@ -5,7 +5,7 @@
 #   scripts/bench/features.sh --only undo        cases whose "data: interface: name" contains this; can be repeated
 #   scripts/bench/features.sh --scale 5          five times the sizes
 #
-# It exits with 1 if a case fails, or if its CPU time grows faster than n log n. It needs root, or user namespaces.
+# It exits with 1 if a case fails, and with 3 if a CPU time grows faster than n log n. It needs root, or user namespaces.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile release.
 # If ETCD names the program etcd, the cases of etcd's API run on it too.
 set -euo pipefail

@@ -1,6 +1,7 @@
 """Runs the cases at three sizes, and prints a table for each group. scripts/bench/features.sh starts it."""
 
 import argparse
+import enum
 import math
 import sys
 import time
@@ -14,6 +15,7 @@ from host import Host  # type: ignore[import-not-found]
 from cases import ETCD_INTERFACES, GROUPS, Case, Group
 from server import Server, aspen_command, etcd_command
 
+GROWTH_EXIT_CODE = 3
 FACTORS = (1, 10, 100)
 # A case that only reads runs twice, so that caches are warm at every size, unless it takes longer than this.
 REPEAT_WITHIN_S = 3
@@ -86,22 +88,28 @@ def grows_too_fast(sizes: list[int], costs: list[Cost]) -> bool:
     )
 
 
-def row(case: Case, sizes: list[int], aspen: list[Costs], etcd: list[Costs]) -> tuple[list[str], bool]:
-    """Returns the cells of a case, and whether it has passed."""
+class Verdict(enum.Enum):
+    PASSED = enum.auto()
+    STEEP = enum.auto()
+    FAILED = enum.auto()
+
+
+def row(case: Case, sizes: list[int], aspen: list[Costs], etcd: list[Costs]) -> tuple[list[str], Verdict]:
+    """Returns the cells of a case, and its verdict."""
     costs = [each[case] for each in aspen if case in each]
     cells = [f"{each[case].cpu_s * 1e3:,.1f}" if case in each else "FAILED" for each in aspen]
     if len(costs) < len(sizes):
-        return cells + [""] * (2 + len(etcd)), False
+        return cells + [""] * (2 + len(etcd)), Verdict.FAILED
     is_steep = grows_too_fast(sizes, costs)
     cells += [f"{costs[-1].wall_s * 1e3:,.0f}", f"{costs[-1].cpu_s / costs[-2].cpu_s:.1f}{' STEEP' * is_steep}"]
     missing = "etcd failed" if case.interface in ETCD_INTERFACES else ""
     for cost, other in zip(costs, etcd, strict=False):
         cells.append(f"{cost.cpu_s / other[case].cpu_s:.2f}" if case in other else missing)
-    return cells, not is_steep
+    return cells, Verdict.STEEP if is_steep else Verdict.PASSED
 
 
-def report(group: Group, cases: list[Case], scale: float, etcd_program: str | None) -> list[str]:
-    """Measures the cases and prints their table. Returns the titles of those that have not passed."""
+def report(group: Group, cases: list[Case], scale: float, etcd_program: str | None) -> dict[str, Verdict]:
+    """Measures the cases and prints their table. Returns those that have not passed, by their titles."""
     sizes = [max(1, round(group.smallest * scale)) * factor for factor in FACTORS]
     shared = [case for case in cases if case.interface in ETCD_INTERFACES]
     aspen, etcd = [], []
@@ -112,11 +120,12 @@ def report(group: Group, cases: list[Case], scale: float, etcd_program: str | No
     heading = [group.name, *(f"CPU ms, {n:,}" for n in sizes), f"wall ms, {sizes[-1]:,}", "last growth"]
     heading += [f"/ etcd, {n:,}" for n in sizes if etcd]
     print(f"\n| {' | '.join(heading)} |\n|---|{'--:|' * (len(heading) - 1)}")
-    flagged = []
+    flagged = {}
     for case in cases:
-        cells, has_passed = row(case, sizes, aspen, etcd)
+        cells, verdict = row(case, sizes, aspen, etcd)
         print(f"| {case.interface}: {case.name} | {' | '.join(cells)} |")
-        flagged += [] if has_passed else [title(group, case)]
+        if verdict is not Verdict.PASSED:
+            flagged[title(group, case)] = verdict
     return flagged
 
 
@@ -136,12 +145,13 @@ def main() -> None:
     if not groups:
         parser.error("--only matches no case. scripts/bench/features/cases.py lists them")
     Host(1)
-    flagged = []
+    flagged: dict[str, Verdict] = {}
     for group in groups:
         cases = group.cases[:1] + [case for case in group.cases[1:] if is_selected(group, case)]
-        flagged += report(group, cases, arguments.scale, arguments.etcd)
+        flagged |= report(group, cases, arguments.scale, arguments.etcd)
     if flagged:
-        sys.exit("\nThese cases have failed, or grow faster than n log n:\n" + "\n".join(flagged))
+        print("\nThese cases have failed, or grow faster than n log n:", *flagged, sep="\n", file=sys.stderr)
+        sys.exit(1 if Verdict.FAILED in flagged.values() else GROWTH_EXIT_CODE)
 
 
 scenario.run(main)
