@@ -119,6 +119,11 @@ impl Store {
                 }
                 checkpointer.frozen = writer.freeze().map(|changes| (changes, self.summary.applied_index()));
                 self.publish_tables(&writer);
+                drop(writer);
+                // Switch readers' views to the newest tables now, not only after the loop. On a slow disk,
+                // the wait for the log may always time out. The views would then never be switched, and would
+                // keep all checkpointed changes in memory.
+                self.move_views()?;
             }
             let Some((changes, last)) = &checkpointer.frozen else { break };
             if !self.log_reaches(*last, log_wait) {
@@ -148,10 +153,6 @@ impl Store {
             if !is_leftover {
                 break;
             }
-            // Switch readers' views to the newest tables now, not only after the loop. On a slow disk, the
-            // next iteration may always time out waiting for the log, and so return from this function early.
-            // The views would then never be switched, and would keep all checkpointed changes in memory.
-            self.move_views()?;
         }
         self.watermarks.count_checkpoint();
         self.move_views()?;
