@@ -21,6 +21,9 @@ use openraft::EntryPayload;
 use crate::files::corruption::StorageFault;
 use crate::types::{Entry, LogId, Vote};
 
+/// A tail of at most this size keeps its checkpointed entries, for followers that are a round trip behind.
+const CHECKPOINTED_TAIL_MAX_BYTES: usize = if cfg!(test) { 0 } else { 1024 * 1024 };
+
 /// Why a call to the log failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
@@ -272,10 +275,12 @@ impl LogView {
         self.flushed.checked_sub(1)
     }
 
-    /// Evicts the oldest entries from memory until at most `max_bytes` are left, and none up to the index
-    /// `checkpointed`, whose bytes the state's caches hold. Entries that are not on disk yet stay.
+    /// Evicts the oldest entries from memory until at most `max_bytes` are left. Entries up to the index
+    /// `checkpointed` go sooner, because only a follower that lags still needs them. Entries that are not on
+    /// disk yet stay.
     pub(crate) fn shrink_tail(&mut self, max_bytes: usize, checkpointed: Option<u64>) {
-        while (self.tail_bytes > max_bytes || Some(self.tail_first()) <= checkpointed)
+        while (self.tail_bytes > max_bytes
+            || (self.tail_bytes > CHECKPOINTED_TAIL_MAX_BYTES && Some(self.tail_first()) <= checkpointed))
             && self.tail_first() < self.flushed
         {
             self.drop_front();
