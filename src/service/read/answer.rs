@@ -312,7 +312,8 @@ impl Keys {
     async fn reserve_workspace(&mut self) -> Result<(), KvError> {
         if self.listing().needs_sort_memory() {
             debug_assert!(self.workspace.is_none(), "a read that holds a workspace waits for no other");
-            let (reserved, bytes) = self.steps.replies.reserve_for_sort().await?;
+            let (reserved, bytes) =
+                self.steps.replies.reserve_for_sort(self.listing().sort_min_bytes()).await?;
             self.workspace = Some(Arc::new(reserved));
             self.listing_mut().grant_sort_memory(bytes);
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use aspen_model::{KvError, RangeResponse, ReplyShare, Request, limits};
 use aspen_store::memory::MemorySizes;
 use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
-use aspen_store::mvcc::listing::{SORT_GRANT_MAX_BYTES, SORT_GRANT_MIN_BYTES};
+use aspen_store::mvcc::listing::SORT_GRANT_MAX_BYTES;
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
 
@@ -32,6 +32,9 @@ pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 /// wait behind larger requests. This covers every non-nested transaction that is within etcd's default
 /// limits.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
+
+/// A sort gets at least 1/N of the memory for sorting, where N is this number. Four sorts then run at once.
+const SORT_SHARE_DIVISOR: usize = 8;
 
 /// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
 const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
@@ -140,12 +143,15 @@ impl ReplyMemory {
         Ok(pool.reserve(bytes).await?.into_share(bytes))
     }
 
-    /// Reserves memory for a sort, and returns the reservation with its bytes. A sort takes half of what is
-    /// free, so that the next one need not wait for it.
-    pub(crate) async fn reserve_for_sort(&self) -> Result<(Permit, usize), KvError> {
+    /// Reserves at least `min_bytes` for a sort, and returns the reservation with its bytes.
+    ///
+    /// A sort takes half of what is free, so that the next one need not wait for it. But in very little
+    /// memory it would take many passes, so it never takes less than its share of the pool.
+    pub(crate) async fn reserve_for_sort(&self, min_bytes: usize) -> Result<(Permit, usize), KvError> {
         let usage = self.workspaces.0.usage();
         let free_bytes = usage.capacity.saturating_sub(usage.amount);
-        let bytes = (free_bytes / 2).clamp(SORT_GRANT_MIN_BYTES, SORT_GRANT_MAX_BYTES);
+        let share_bytes = usage.capacity / SORT_SHARE_DIVISOR;
+        let bytes = (free_bytes / 2).max(share_bytes).min(SORT_GRANT_MAX_BYTES).max(min_bytes);
         Ok((self.workspaces.reserve(bytes).await?, bytes))
     }
 
@@ -207,13 +213,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sorts_wait_for_no_other_even_in_little_memory() {
+    async fn four_sorts_run_at_once_and_one_that_has_waited_gets_its_share() {
         let memory = ReplyMemory::new(&MemorySizes::within(256 << 20));
         let mut held = Vec::new();
-        for _ in 0..5 {
-            held.push(memory.reserve_for_sort().await.unwrap());
+        for _ in 0..4 {
+            held.push(memory.reserve_for_sort(1).await.unwrap());
         }
-        assert_eq!(held[0].1, memory.workspaces.0.usage().capacity / 2);
+        let capacity = memory.workspaces.0.usage().capacity;
+        assert_eq!(held[0].1, capacity / 2);
+
+        let mut fifth = pin!(memory.reserve_for_sort(1));
+        assert!(poll!(&mut fifth).is_pending());
+        drop(held);
+        assert_eq!(fifth.await.unwrap().1, capacity / 8);
     }
 
     #[tokio::test(start_paused = true)]

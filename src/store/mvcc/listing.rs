@@ -20,8 +20,8 @@ use self::count::Count;
 use self::encoded::EncodedKeys;
 pub(crate) use self::scan::{Entries, Pause, Scan};
 pub(crate) use self::sort::Order;
+pub use self::sort::SORT_GRANT_MAX_BYTES;
 use self::sort::Sort;
-pub use self::sort::{SORT_GRANT_MAX_BYTES, SORT_GRANT_MIN_BYTES};
 use super::encoding::{ChangeId, KeyMeta};
 use super::error::StateError;
 use super::head::{Head, Revisions};
@@ -228,6 +228,11 @@ impl Listing {
     /// more memory.
     pub fn needs_sort_memory(&self) -> bool {
         matches!(&self.phase, Phase::Sorted(sort) if sort.needs_memory())
+    }
+
+    /// The least memory that [`Self::grant_sort_memory`] must give.
+    pub fn sort_min_bytes(&self) -> usize {
+        if let Phase::Sorted(sort) = &self.phase { sort.grant_min_bytes() } else { 0 }
     }
 
     /// Lets a sort use up to `bytes` of memory until the listing is dropped.

@@ -29,7 +29,7 @@ use crate::mvcc::tables::Tables;
 const SMALL_BYTES: usize = if cfg!(test) { 3 * WHOLE_ENTRY_BYTES } else { 32 * 1024 };
 
 /// The least memory that is worth a grant.
-pub const SORT_GRANT_MIN_BYTES: usize = 4 * SMALL_BYTES;
+const SORT_GRANT_MIN_BYTES: usize = 4 * SMALL_BYTES;
 
 /// The most memory that a sort uses, whatever it is granted. It holds the entries of 1.6 million keys.
 pub const SORT_GRANT_MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -123,6 +123,7 @@ pub(super) struct Sort {
     cutoff: Option<Entry>,
     granted_bytes: Option<usize>,
     needs_memory: bool,
+    longest_value_bytes: usize,
     /// The number of keys in the range, once a pass is complete.
     pub(super) count: u64,
 }
@@ -139,6 +140,7 @@ impl Sort {
             cutoff: None,
             granted_bytes: None,
             needs_memory: false,
+            longest_value_bytes: 0,
             count: 0,
         }
     }
@@ -151,6 +153,12 @@ impl Sort {
     /// Whether the sort is paused until [`Self::grant_memory`] gives it more memory.
     pub(super) fn needs_memory(&self) -> bool {
         self.needs_memory
+    }
+
+    /// The least memory that this sort can work in. Besides its entries, it holds up to three values: that of
+    /// the key it has reached, and those of `after` and `cutoff`.
+    pub(super) fn grant_min_bytes(&self) -> usize {
+        SORT_GRANT_MIN_BYTES.max(4 * self.longest_value_bytes)
     }
 
     pub(super) fn grant_memory(&mut self, bytes: usize) {
@@ -180,7 +188,9 @@ impl Sort {
             }
             if is_within(request, &live) {
                 let entry = self.entry(source.tables, key, live)?;
-                value_bytes_left = value_bytes_left.saturating_sub(entry.value().map_or(0, <[u8]>::len));
+                let value_bytes = entry.value().map_or(0, <[u8]>::len);
+                value_bytes_left = value_bytes_left.saturating_sub(value_bytes);
+                self.longest_value_bytes = self.longest_value_bytes.max(value_bytes);
                 self.consider(entry, wanted);
             }
             self.count += 1;

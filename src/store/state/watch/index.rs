@@ -1,7 +1,7 @@
 //! An index that finds, among thousands of watches, those that cover a changed key.
 //!
 //! Watches of one key are found by looking up the changed key. Watches of prefixes and of other ranges are in
-//! an interval tree. Both cost a lookup and the number of results, however many other watches there are.
+//! an interval tree. So a change never visits the watches that it does not concern, however many there are.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
