@@ -13,6 +13,10 @@
 # ASPEN_BINARIES is a directory with a static aspen-node and aspen of this commit, and ASPEN_MANUALS one that
 # scripts/tools/man-pages has written; with both, nothing is compiled. The script needs Debian 12 or Ubuntu 24.04 or
 # later. As root it installs missing tools.
+#
+# The programs for this machine are built twice: the first build runs the benchmarks, and the second is optimized by
+# their profile. That needs protoc, Python's venv, root or user namespaces, and llvm-profdata, which comes from
+# `rustup component add llvm-tools`. On Debian, the script otherwise unpacks that of Debian unstable.
 set -euo pipefail
 shopt -s inherit_errexit
 umask 022

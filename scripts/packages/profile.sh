@@ -43,7 +43,6 @@ train() {
   # Text compresses as most real values do. These are the repository's own manifests and pages.
   git ls-files -z '*.yaml' '*.yml' '*.json' '*.md' |
     while read -rd '' file; do head -c 6000 "$file" | base64 --wrap=0 && echo; done >"$WORK/values.txt"
-  find_benchmarks compare-etcd
   "$TESTBED_BINARIES/compare-etcd" --aspen "$programs" --data-dir "$TARGET" --system aspen --quick --no-costs \
     --objects 4000 --values "$WORK/values.txt"
   ASPEN_BINARIES="$programs" ETCD='' scripts/bench/features.sh --scale 0.1 || (($? == GROWTH_EXIT_CODE))
@@ -52,10 +51,14 @@ train() {
 # record_profile ARCH FILE
 record_profile() {
   local raw="$WORK/counts"
+  # What training needs is looked for before the long build.
   find_profdata
+  (prepare_grpc_scenario)
+  find_benchmarks compare-etcd
   # The last crate's level is that of the link-time optimization, which would take minutes and change no count.
   RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-generate -Cllvm-args=-pgo-temporal-instrumentation" \
     compile_programs "$1" -C opt-level=0
   train "$(built_programs "$1")" "$raw" >&2
   "${PROFDATA[@]}" merge --temporal-profile-max-trace-length="$ORDERED_FUNCTIONS_MAX_COUNT" --output "$2" "$raw"
+  "${PROFDATA[@]}" show "$2" | grep '^Maximum function count: [1-9]' >&2 || stop "the nodes have left no counts in $raw"
 }

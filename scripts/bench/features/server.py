@@ -87,7 +87,8 @@ class Server:
         self.connection.close()
         self.program.terminate()
         # etcd ends by the signal.
-        if self.program.wait(TIMEOUT_S) not in (0, -signal.SIGTERM):
+        codes = [0] if self.command[0] == "aspen-node" else [0, -signal.SIGTERM]
+        if self.program.wait(TIMEOUT_S) not in codes:
             raise OSError(f"the node has exited with {self.program.returncode}")
 
     def close(self) -> None:
