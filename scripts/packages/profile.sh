@@ -56,6 +56,7 @@ record_profile() {
   (prepare_grpc_scenario)
   find_benchmarks compare-etcd
   # The last crate's level is that of the link-time optimization, which would take minutes and change no count.
+  # This build is not static: its counters keep unused functions, some of which name symbols of the shared glibc.
   RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-generate -Cllvm-args=-pgo-temporal-instrumentation" \
     compile_programs "$1" -C opt-level=0
   train "$(built_programs "$1")" "$raw" >&2

@@ -34,30 +34,29 @@ require_rust_target() {
 compile_programs() {
   local triple=$1-unknown-linux-gnu cross=() program
   is_native "$1" || cross=(--config "target.$triple.linker='$1-linux-gnu-gcc'")
-  # Cargo does not watch the object. The checksum in its name makes cargo link again after a change.
-  local resolver
-  resolver="$(realpath -m "$TARGET")/resolver-$1-$(cksum <scripts/packages/resolver.c | cut -d ' ' -f 1).o"
-  mkdir -p "$TARGET"
-  "$1-linux-gnu-gcc" -O2 -Wall -Werror -fPIE -c scripts/packages/resolver.c -o "$resolver"
   for program in "${PROGRAMS[@]}"; do
     # With --target, RUSTFLAGS leave build scripts and macros alone.
-    # Packed relocations save 1.5 MB. A linker that lacks them ignores the option.
-    cargo rustc --profile packages --locked --target "$triple" "${cross[@]}" --package aspen --bin "$program" -- \
-      -C target-feature=+crt-static -C "link-arg=$resolver" -C link-arg=-Wl,-z,pack-relative-relocs "${@:2}"
+    cargo rustc --profile packages --locked --target "$triple" "${cross[@]}" --package aspen --bin "$program" -- "${@:2}"
   done
 }
 
 # build_programs ARCH: a profile takes a run, so the programs of another architecture are built without one.
 build_programs() {
-  local profile
+  local resolver profile static
+  # Cargo does not watch the object. The checksum in its name makes cargo link again after a change.
+  resolver="$(realpath -m "$TARGET")/resolver-$1-$(cksum <scripts/packages/resolver.c | cut -d ' ' -f 1).o"
+  mkdir -p "$TARGET"
+  "$1-linux-gnu-gcc" -O2 -Wall -Werror -fPIE -c scripts/packages/resolver.c -o "$resolver"
+  # Packed relocations save 1.5 MB. A linker that lacks them ignores the option.
+  static=(-C target-feature=+crt-static -C "link-arg=$resolver" -C "link-arg=-Wl,-z,pack-relative-relocs")
   if ! is_native "$1"; then
-    compile_programs "$1"
+    compile_programs "$1" "${static[@]}"
     return
   fi
   profile="$(realpath -m "$TARGET")/packages.profdata"
   record_profile "$1" "$profile"
   # Only LLVM's linker reads a profile, and on ARM it is not Rust's default.
-  RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-use=$profile" compile_programs "$1" \
+  RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-use=$profile" compile_programs "$1" "${static[@]}" \
     -C "link-arg=-B$(rustc --print target-libdir)/../bin/gcc-ld" -C link-arg=-fuse-ld=lld \
     -C "link-arg=-Wl,--irpgo-profile=$profile,--bp-startup-sort=function"
 }
