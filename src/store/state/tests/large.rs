@@ -39,7 +39,7 @@ async fn compacted_views_are_closed_from_the_oldest_on_when_changes_need_their_m
     let disk = Disk::new();
     let options = StorageOptions {
         unsaved_max_bytes: 1_500_000,
-        spill_threshold_bytes: 100_000,
+        spill_threshold_bytes: 180_000,
         checkpoint_interval: Duration::from_secs(3_600),
         ..StorageOptions::default()
     };
@@ -69,15 +69,15 @@ async fn compacted_views_are_closed_from_the_oldest_on_when_changes_need_their_m
                     assert!(kvs[0].value == value(round), "round {round}");
                     rounds.push(round);
                 }
-                Err(error) => assert_eq!(error, KvError::RepliesFull { max_bytes: 1_800_000 }),
+                Err(error) => assert_eq!(error, KvError::RepliesFull { max_bytes: 2_040_000 }),
             }
         }
         rounds
     };
     assert_eq!(readable_rounds().await, [5, 6, 7, 8, 9], "the newest layer is also the state's read cache");
 
-    // These changes are too few for a checkpoint.
-    write(Request::put("other", value(0))).await;
+    // These changes are larger than those of a round, but too few for a checkpoint.
+    write(Request::put("other", vec![0; 480_000])).await;
     write(put("other", "")).await;
     assert_eq!(readable_rounds().await, [6, 7, 8, 9]);
 }
