@@ -18,6 +18,7 @@ find_profdata() {
   PROFDATA=("$(rustc --print target-libdir)/../bin/llvm-profdata")
   [[ ! -x ${PROFDATA[0]} ]] || return 0
   major="$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
+  # shellcheck disable=SC2153 # scripts/release.sh sets it.
   unpacked="$TARGET/tools/llvm-$major"
   libraries="$unpacked/usr/lib/$(uname -m)-linux-gnu"
   install_missing curl:curl

@@ -120,7 +120,7 @@ def report(group: Group, cases: list[Case], scale: float, etcd_program: str | No
     heading = [group.name, *(f"CPU ms, {n:,}" for n in sizes), f"wall ms, {sizes[-1]:,}", "last growth"]
     heading += [f"/ etcd, {n:,}" for n in sizes if etcd]
     print(f"\n| {' | '.join(heading)} |\n|---|{'--:|' * (len(heading) - 1)}")
-    flagged = {}
+    flagged: dict[str, Verdict] = {}
     for case in cases:
         cells, verdict = row(case, sizes, aspen, etcd)
         print(f"| {case.interface}: {case.name} | {' | '.join(cells)} |")
