@@ -56,9 +56,10 @@ build_programs() {
   profile="$(realpath -m "$TARGET")/packages.profdata"
   record_profile "$1" "$profile"
   # Only LLVM's linker reads a profile, and on ARM it is not Rust's default.
+  # The profile does not match the few functions of the last crate, which was recorded unoptimized.
   RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-use=$profile" compile_programs "$1" "${static[@]}" \
     -C "link-arg=-B$(rustc --print target-libdir)/../bin/gcc-ld" -C link-arg=-fuse-ld=lld \
-    -C "link-arg=-Wl,--irpgo-profile=$profile,--bp-startup-sort=function"
+    -C "link-arg=-Wl,--irpgo-profile=$profile,--bp-startup-sort=function" -C llvm-args=-no-pgo-warn-mismatch
 }
 
 # built_programs ARCH: prints the directory that compile_programs writes to.
