@@ -137,15 +137,17 @@ impl Terminal<'_> {
         header: &[&str],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<(), CliError> {
-        let rows: Vec<Vec<_>> =
-            rows.into_iter().map(|row| row.iter().map(|cell| self.shown(cell)).collect()).collect();
+        let mut rows = Vec::from_iter(rows);
+        if self.shows_report || self.is_interactive {
+            rows.iter_mut().flatten().for_each(|cell| *cell = self.shown(cell));
+        }
         if rows.iter().flatten().any(|cell| cell.len() > ALIGNED_MAX_BYTES) {
             self.highlighted("", (STRONG, &header.join("  ")), "")?;
             return rows.iter().try_for_each(|row| Ok(writeln!(self.stdout, "{}", row.join("  "))?));
         }
-        let mut widths: Vec<usize> = header.iter().map(|name| name.width()).collect();
+        let mut widths: Vec<usize> = header.iter().map(|name| width(name)).collect();
         for row in &rows {
-            widths.iter_mut().zip(row).for_each(|(width, cell)| *width = cell.width().max(*width));
+            widths.iter_mut().zip(row).for_each(|(widest, cell)| *widest = width(cell).max(*widest));
         }
         self.highlighted("", (STRONG, &aligned(header, &widths, |_, name| name.into())), "")?;
         for row in &rows {
@@ -183,13 +185,18 @@ fn aligned(
     widths: &[usize],
     paint: impl Fn(usize, &str) -> Cow<'_, str>,
 ) -> String {
-    let mut line = String::from(" ");
-    for (column, (cell, width)) in cells.iter().map(AsRef::as_ref).zip(widths).enumerate() {
+    let mut line = String::with_capacity(widths.iter().map(|widest| widest + 2).sum::<usize>() + 1) + " ";
+    for (column, (cell, widest)) in cells.iter().map(AsRef::as_ref).zip(widths).enumerate() {
         line += &paint(column, cell);
-        line.extend(std::iter::repeat_n(' ', width - cell.width() + 2));
+        line.extend(std::iter::repeat_n(' ', widest - width(cell) + 2));
     }
     line.truncate(line.trim_end().len());
     line
+}
+
+/// The columns that `text` takes. Looking up each character would take half the time of a long list.
+fn width(text: &str) -> usize {
+    if text.is_ascii() { text.len() } else { text.width() }
 }
 
 /// JSON that contains keys or values, with a field that names their encoding.

@@ -34,10 +34,16 @@ pub fn line(text: &str) -> String {
 /// [`line()`] if it has characters that are unsafe to print. Binary data is escaped to ASCII.
 pub fn bytes(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
-        Ok(text) if text.contains(needs_escape) => line(text),
+        Ok(text) if !is_plain_ascii(bytes) && text.contains(needs_escape) => line(text),
         Ok(text) => text.to_owned(),
         Err(_) => bytes.escape_ascii().to_string(),
     }
+}
+
+/// Whether all bytes are visible ASCII characters or spaces. It never returns early, so that the compiler can
+/// check many bytes at once.
+fn is_plain_ascii(bytes: &[u8]) -> bool {
+    bytes.iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~'))
 }
 
 /// Like [`line()`], but leaves line feeds and tabs unescaped, and turns `\r\n` into `\n`.
