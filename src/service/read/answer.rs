@@ -96,7 +96,14 @@ pub struct Keys {
     /// The progress of the read. It is `None` while a chunk is being read, and stays `None` if reading that
     /// chunk fails.
     listing: Option<Box<Listing>>,
-    workspace: Option<Arc<Permit>>,
+    workspace: Option<Workspace>,
+}
+
+/// The memory in which a read sorts its keys.
+#[derive(Clone)]
+struct Workspace {
+    permits: Vec<Arc<Permit>>,
+    bytes: usize,
 }
 
 /// Where the remaining keys come from: a view of this node's state, or a cursor on the leader.
@@ -314,10 +321,20 @@ impl Keys {
             debug_assert!(self.workspace.is_none(), "a read that holds a workspace waits for no other");
             let (reserved, bytes) =
                 self.steps.replies.reserve_for_sort(self.listing().sort_min_bytes()).await?;
-            self.workspace = Some(Arc::new(reserved));
+            self.workspace = Some(Workspace { permits: vec![Arc::new(reserved)], bytes });
             self.listing_mut().grant_sort_memory(bytes);
         }
         Ok(())
+    }
+
+    /// Gives a sort that began beside others more memory once those have ended, so that it takes fewer
+    /// passes.
+    fn grow_workspace(&mut self) {
+        let Some(Workspace { permits, bytes }) = &mut self.workspace else { return };
+        let Some((added, total_bytes)) = self.steps.replies.add_to_sort(*bytes) else { return };
+        permits.push(Arc::new(added));
+        *bytes = total_bytes;
+        self.listing_mut().grant_sort_memory(total_bytes);
     }
 
     /// Reserves memory for sorting (a workspace) if the read needs it. `reserved` is the reply's memory
@@ -377,6 +394,7 @@ impl Keys {
     where
         F: Future<Output = Result<(Box<Listing>, T), KvError>>,
     {
+        self.grow_workspace();
         let Steps { replica, turns, .. } = &*self.steps;
         // Waiting for a permit needs no timeout, because each read that holds a permit has its own timeout.
         let _turn = turns.acquire().await.expect("the semaphore is never closed");

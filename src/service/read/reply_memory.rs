@@ -155,6 +155,18 @@ impl ReplyMemory {
         Ok((self.workspaces.reserve(bytes).await?, bytes))
     }
 
+    /// Reserves more for a sort that has `held_bytes`, if it would get much more by beginning now. Returns
+    /// the added reservation, and the sort's new total. It never waits, and overtakes no waiting sort.
+    pub(crate) fn add_to_sort(&self, held_bytes: usize) -> Option<(Permit, usize)> {
+        let usage = self.workspaces.0.usage();
+        let free_bytes = usage.capacity.saturating_sub(usage.amount);
+        let bytes = usize::midpoint(free_bytes, held_bytes).min(SORT_GRANT_MAX_BYTES);
+        if bytes < held_bytes + held_bytes / 2 {
+            return None;
+        }
+        Some((self.workspaces.0.try_acquire(bytes - held_bytes)?, bytes))
+    }
+
     /// Whether any request is waiting for memory for its operations or its reply.
     pub fn is_short(&self) -> bool {
         let Self { small, large, workspaces, few_operations, many_operations, .. } = self;
@@ -213,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn four_sorts_run_at_once_and_one_that_has_waited_gets_its_share() {
+    async fn four_sorts_run_at_once_and_one_that_has_waited_grows_when_they_have_ended() {
         let memory = ReplyMemory::new(&MemorySizes::within(256 << 20));
         let mut held = Vec::new();
         for _ in 0..4 {
@@ -224,8 +236,14 @@ mod tests {
 
         let mut fifth = pin!(memory.reserve_for_sort(1));
         assert!(poll!(&mut fifth).is_pending());
+        assert!(memory.add_to_sort(capacity / 8).is_none());
         drop(held);
-        assert_eq!(fifth.await.unwrap().1, capacity / 8);
+        let (_first_part, bytes) = fifth.await.unwrap();
+        assert_eq!(bytes, capacity / 8);
+
+        let (_added, bytes) = memory.add_to_sort(bytes).unwrap();
+        assert_eq!((bytes, memory.workspaces.0.usage().amount), (capacity / 2, capacity / 2));
+        assert!(memory.add_to_sort(bytes).is_none());
     }
 
     #[tokio::test(start_paused = true)]
