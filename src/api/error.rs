@@ -75,6 +75,8 @@ pub(crate) enum ApiError {
     BodyTooLarge { max_bytes: usize },
     #[error("the content type must be application/json, but is {given}")]
     WrongContentType { given: String },
+    #[error("the key does not exist")]
+    NoSuchKey,
     #[error("unknown path {path}")]
     UnknownPath { path: String },
     #[error("the method {method} is not allowed for {path}")]

@@ -15,4 +15,5 @@ pub(crate) mod nodes;
 pub(crate) mod peers;
 pub(crate) mod prefixes;
 pub(crate) mod usage;
+pub(crate) mod value;
 pub(crate) mod watch;

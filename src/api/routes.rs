@@ -11,7 +11,7 @@ use axum::routing::{MethodFilter, on};
 use crate::call_kind::Need;
 use crate::http::{
     audit, backup, checks, clients, cluster, health, history, identities, kv, leases, nodes, peers, prefixes,
-    usage, watch,
+    usage, value, watch,
 };
 use crate::policy::Audience::{self, Admitted, Monitors, Operators, Root, Users, UsersOrOperators};
 use crate::policy::Class::{Change, Diagnosis, Local, Read, Repair};
@@ -49,6 +49,7 @@ pub(crate) fn all() -> Routes {
         .get("/iroh-metrics", MONITORING, health::iroh_metrics)
         .post("/write", Row::keys(Effect::WritesKeys), kv::write)
         .post("/read", Row::keys(Effect::ReadsKeys), kv::read)
+        .get("/value", Row::keys(Effect::ReadsKeys), value::get)
         .get("/watch", Row::reads(Users, Diagnosis).stream(Need::Watch), watch::watch)
         .post("/history", Row::reads(Users, Read), history::changes)
         .get("/revision", REVISIONS, history::revision)

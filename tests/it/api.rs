@@ -13,4 +13,5 @@ mod revision_times;
 mod token_rotation;
 mod transactions;
 mod updates;
+mod value;
 mod watches;

@@ -43,7 +43,7 @@ impl ApiError {
             Self::TimesAhead { .. } => StatusCode::CONFLICT,
             Self::BodyTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::WrongContentType { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            Self::UnknownPath { .. } => StatusCode::NOT_FOUND,
+            Self::UnknownPath { .. } | Self::NoSuchKey => StatusCode::NOT_FOUND,
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
             Self::TooMany { .. } | Self::OpenFull { .. } => StatusCode::SERVICE_UNAVAILABLE,
@@ -124,6 +124,7 @@ impl ApiError {
             Self::UnknownPath { .. } => {
                 (code::UNKNOWN_PATH, "see docs/http-api.md or GET /openapi.json for the valid paths")
             }
+            Self::NoSuchKey => ("no_such_key", "check the key, which must be percent-encoded in the query"),
             Self::WrongMethod { .. } => {
                 ("wrong_method", "use a method that the response header 'allow' lists")
             }
