@@ -22,6 +22,7 @@ impl Caller {
     /// Returns the stored form of the author of this caller's writes. It is empty for a refused sender.
     pub(crate) fn author(&self) -> Bytes {
         match (&self.who, &self.credentials().connection.channel) {
+            (Who::Operator, Channel::InProcess) => Bytes::from_static(&[AuthorKind::Program as u8]),
             (Who::Operator, _) => Bytes::from_static(&[AuthorKind::NodeToken as u8]),
             (Who::Client(client), _) => named(AuthorKind::Client, client.name.as_bytes()),
             (Who::User(user), _) => named(AuthorKind::User, &user.name),

@@ -22,7 +22,7 @@ pub enum AuthorKind {
     User = 2,
     /// The holder of a client certificate, while authentication is off. The name is the common name.
     Certificate = 3,
-    /// The holder of a node's token, or the program that embeds the node.
+    /// The holder of a node's token, or the operator who runs the commands that a program lends out.
     NodeToken = 4,
     /// A sender without credentials.
     Anonymous = 5,
@@ -32,13 +32,15 @@ pub enum AuthorKind {
     Restore = 7,
     /// Someone other than the caller, who may not learn who. The cluster never stores this kind.
     Hidden = 8,
+    /// The program that embeds the node.
+    Program = 9,
     /// A kind that only a later release knows.
     #[serde(other)]
     Other = 0,
 }
 
 impl AuthorKind {
-    const KNOWN: [Self; 8] = [
+    const KNOWN: [Self; 9] = [
         Self::Client,
         Self::User,
         Self::Certificate,
@@ -47,6 +49,7 @@ impl AuthorKind {
         Self::Expiry,
         Self::Restore,
         Self::Hidden,
+        Self::Program,
     ];
 
     /// Returns the kind that is stored as `byte`.
@@ -71,6 +74,7 @@ impl fmt::Display for AuthorKind {
             Self::Expiry => "expiry",
             Self::Restore => "restore",
             Self::Hidden => "hidden",
+            Self::Program => "program",
             Self::Other => "other",
         })
     }
@@ -131,7 +135,7 @@ mod tests {
     #[test]
     fn stored_bytes_stay_stable() {
         assert_eq!(Author::new(AuthorKind::Client, "web").to_bytes(), b"\x01web");
-        assert_eq!(AuthorKind::KNOWN.map(|kind| kind as u8), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(AuthorKind::KNOWN.map(|kind| kind as u8), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
         for author in AuthorKind::KNOWN.map(|kind| Author::new(kind, "Jürgen")) {
             assert_eq!(Author::from_bytes(&author.to_bytes()), Some(author));
         }

@@ -13,6 +13,7 @@ use axum::http::request::Parts;
 use super::authenticate::{Caller, Who};
 use crate::Shared;
 use crate::error::ApiError;
+use crate::server::connection::Channel;
 
 /// Writes the operations of one sender to the audit log.
 pub(crate) struct Audit {
@@ -26,7 +27,9 @@ impl Shared {
     /// Returns an `Audit` that records operations under the name of `caller`. The caller must already be
     /// authorized as an administrator.
     pub(crate) fn audit(&self, caller: &Caller) -> Audit {
-        let mut user = match (&caller.who, caller.credentials().connection.caller.user.get()) {
+        let connection = &caller.credentials().connection;
+        let mut user = match (&caller.who, connection.caller.user.get()) {
+            (Who::Operator, _) if matches!(connection.channel, Channel::InProcess) => "program".to_owned(),
             (Who::Operator, _) => "node token".to_owned(),
             (Who::Client(client), _) => format!("client {}", client.name),
             (Who::User(user), _) => format!("user {}", printable::bytes(&user.name)),

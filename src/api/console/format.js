@@ -4,7 +4,7 @@ import { escapedText } from "./bytes.js";
 
 const AUTHORS = {
   anonymous: "an anonymous client", node_token: "the node's token", hidden: "someone else",
-  restore: "a restore", expiry: "a lease's expiry",
+  program: "the program that embeds the node", restore: "a restore", expiry: "a lease's expiry",
 };
 
 export const count = (number) => number.toLocaleString("en");

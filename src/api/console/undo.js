@@ -14,7 +14,7 @@ import { undoEffect } from "./undo-effect.js";
 import { button, choice, code, copyable, empty, muted, notice, origin, problem, prose, row } from "./widgets.js";
 
 /** The kinds of authors that `--by` can select. An expiry is not among them, because the command leaves keys with a lease alone. */
-const KINDS = ["client", "user", "certificate", "node_token", "anonymous", "restore"];
+const KINDS = ["client", "user", "certificate", "node_token", "program", "anonymous", "restore"];
 
 /** The latest deletions of an author that can be chosen by themselves. */
 const DELETIONS_MAX_COUNT = 20;

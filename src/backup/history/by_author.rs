@@ -14,11 +14,12 @@ use aspen_model::{Author, AuthorKind, Revision};
 use crate::error::author::AuthorError;
 
 /// The kinds that can be selected, with their spelling in an argument.
-const KINDS: [(AuthorKind, &str); 7] = [
+const KINDS: [(AuthorKind, &str); 8] = [
     (AuthorKind::Client, "client"),
     (AuthorKind::User, "user"),
     (AuthorKind::Certificate, "certificate"),
     (AuthorKind::NodeToken, "node-token"),
+    (AuthorKind::Program, "program"),
     (AuthorKind::Anonymous, "anonymous"),
     (AuthorKind::Expiry, "expiry"),
     (AuthorKind::Restore, "restore"),
