@@ -99,6 +99,7 @@ let
     clients.ci = {
       publicKey = key "CC";
       prefixes = [ "builds/" ];
+      readPrefixes = [ "services/" ];
       readOnly = true;
     };
   };
@@ -624,6 +625,7 @@ let
           name = "ci";
           public_key = key "cc";
           prefixes = [ "builds/" ];
+          read_prefixes = [ "services/" ];
           ranges = [ ];
           roles = [ ];
           read_only = true;

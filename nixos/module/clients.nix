@@ -32,6 +32,9 @@ let
     prefixes = grants types.str [ "builds/" ] ''
       Prefixes of the keys that the client may use. The empty one grants all keys.
     '';
+    readPrefixes = grants types.str [ "services/" ] ''
+      Prefixes of the keys that the client may only read and watch.
+    '';
     ranges =
       grants range
         [
@@ -74,7 +77,7 @@ in
           '';
         }
         {
-          assertion = client.roles ++ client.prefixes ++ client.ranges != [ ];
+          assertion = client.roles ++ client.prefixes ++ client.readPrefixes ++ client.ranges != [ ];
           message = ''
             services.aspen.clients.${name} has no roles, prefixes or ranges. `prefixes = [ "" ]` grants all keys.
           '';
@@ -82,11 +85,16 @@ in
       ]) cfg.clients
     );
 
-    services.aspen.settings.client_keys = lib.mapAttrsToList (name: client: {
-      inherit name;
-      inherit (client) roles prefixes ranges;
-      public_key = client.publicKey;
-      read_only = client.readOnly;
-    }) cfg.clients;
+    services.aspen.settings.client_keys = lib.mapAttrsToList (
+      name: client:
+      {
+        inherit name;
+        inherit (client) roles prefixes ranges;
+        public_key = client.publicKey;
+        read_only = client.readOnly;
+      }
+      # The previous release refuses this key, and may run from the same settings after a downgrade.
+      // lib.optionalAttrs (client.readPrefixes != [ ]) { read_prefixes = client.readPrefixes; }
+    ) cfg.clients;
   };
 }

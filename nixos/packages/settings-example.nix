@@ -33,6 +33,7 @@ let
         name = "ci";
         public_key = clientExamples.publicKey;
         inherit (clientExamples) roles prefixes ranges;
+        read_prefixes = clientExamples.readPrefixes;
         read_only = clientExamples.readOnly;
       }
     ];

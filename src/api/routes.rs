@@ -79,6 +79,7 @@ pub(crate) fn all() -> Routes {
         .post("/clients", OPERATION, clients::add)
         .delete("/clients/{name}", OPERATION, clients::revoke)
         .post("/clients/{name}/token", OPERATION, clients::rotate)
+        .post("/clients/{name}/rights", OPERATION, clients::change_rights)
         .get("/whoami", STATUS, identities::whoami)
         .get("/declared-users", Row::reads(Root, Read).long(), identities::declared)
         // The handler already waits a while to catch up with the leader, so it needs no wait of `Repair`.

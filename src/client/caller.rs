@@ -40,4 +40,17 @@ impl KvClient {
     pub async fn caller(&self) -> Result<Caller, ClientError> {
         self.fetch("/whoami").await
     }
+
+    /// Asks under which prefixes this client may read all keys. They are in base64, and do not overlap.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    #[doc(hidden)]
+    pub async fn readable_prefixes(&self) -> Result<Vec<String>, ClientError> {
+        #[derive(Deserialize)]
+        struct Readable {
+            prefixes: Vec<String>,
+        }
+        Ok(self.fetch::<Readable>("/readable-prefixes").await?.prefixes)
+    }
 }

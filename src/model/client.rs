@@ -6,7 +6,7 @@ use crate::error::bad;
 const NAME_MAX_BYTES: usize = 64;
 
 /// The limit on one client's roles and key ranges, counted together. A client that needs more ranges can get
-/// them through a role.
+/// them through a role. The state machine enforces it too, so a higher limit needs a new cluster version.
 const GRANTS_MAX_COUNT: usize = 16;
 
 impl Client {
@@ -52,6 +52,16 @@ impl Client {
         if lengths != [0, 0, 32] {
             return Err(bad("a client must have exactly one of a key, a token and a ticket".to_owned()));
         }
+        self.validate_rights()
+    }
+
+    /// Checks the number of this client's roles and key ranges, and each range.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::BadRequest`], or the error of an invalid key range.
+    #[doc(hidden)]
+    pub fn validate_rights(&self) -> Result<(), KvError> {
         if self.roles.len() + self.permissions.len() > GRANTS_MAX_COUNT {
             return Err(bad(format!(
                 "a client can have at most {GRANTS_MAX_COUNT} roles and key ranges; group further ranges in a role"

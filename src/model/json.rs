@@ -31,8 +31,8 @@ use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
 pub use access::{
-    AuditForm, AuditRecordForm, ClientForm, ClientsForm, NewClient, NewClientForm, RightsForm,
-    RotateTokenForm,
+    AuditForm, AuditRecordForm, ChangeRightsForm, ClientForm, ClientsForm, NewClient, NewClientForm,
+    RightsForm, RotateTokenForm,
 };
 pub use authors::{AuthorSpan, AuthorsShown, RevisionAuthorsForm};
 pub use cluster::{

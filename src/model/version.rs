@@ -70,7 +70,7 @@ impl ClusterVersion {
     /// From this version on, the state records which users and roles the settings have declared, so that what
     /// leaves the settings is revoked. Parallel changes of users and roles do not refuse each other, and
     /// their numbers have limits. A restore or a recovery raises the revision at least to a floor that
-    /// follows from the time.
+    /// follows from the time. A client's permissions can be changed.
     pub const SEVENTH: Self = Self(7);
 
     /// The version that the build of every peer must support, whatever version the cluster has.

@@ -6,10 +6,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use aspen_model::json::{
-    AddLearnerForm, AddPeersForm, ChangeMembershipForm, DuForm, DuReplyForm, Encoding, ErrorForm, HealthForm,
-    HistoryForm, HistoryReplyForm, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadForm,
-    ReadReplyForm, ReplaceMemberForm, RestoreForm, RevisionAuthorsForm, RevokedForm, RotateTokenForm,
-    TicketsForm, TopForm, TopReplyForm, TransferLeaderForm, WriteForm, WriteReplyForm,
+    AddLearnerForm, AddPeersForm, ChangeMembershipForm, ChangeRightsForm, DuForm, DuReplyForm, Encoding,
+    ErrorForm, HealthForm, HistoryForm, HistoryReplyForm, LeaderForm, LogFilterForm, NewTicket,
+    NewTicketForm, PeersForm, ReadForm, ReadReplyForm, ReplaceMemberForm, RestoreForm, RevisionAuthorsForm,
+    RevokedForm, RotateTokenForm, TicketsForm, TopForm, TopReplyForm, TransferLeaderForm, WriteForm,
+    WriteReplyForm,
 };
 use aspen_model::status::{MemberReport, Overview};
 use aspen_model::{
@@ -62,6 +63,7 @@ pub fn http_body(input: &[u8]) -> bool {
             form.into_reply(Encoding::Base64).is_ok()
         }),
         b'k' => form::<RotateTokenForm>(json).is_some(),
+        b'K' => form::<ChangeRightsForm>(json).is_some(),
         b'A' => form::<RevisionAuthorsForm>(json).is_some(),
         b'y' => form::<HistoryReplyForm>(json).is_some(),
         b'u' => form::<DuForm>(json).is_some(),

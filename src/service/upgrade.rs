@@ -25,7 +25,7 @@ use crate::{REQUEST_RETRY_INTERVAL_MS, unreadable};
 
 /// The features that each cluster version enables. The status lists them to show operators what a pending
 /// upgrade will add.
-const FEATURES: [(ClusterVersion, &str); 9] = [
+const FEATURES: [(ClusterVersion, &str); 10] = [
     (ClusterVersion::SECOND, "long keys and large deletes"),
     (ClusterVersion::THIRD, "restores of users"),
     (ClusterVersion::THIRD, "imports that keep revisions"),
@@ -35,6 +35,7 @@ const FEATURES: [(ClusterVersion, &str); 9] = [
     (ClusterVersion::SIXTH, "authors of changes"),
     (ClusterVersion::SIXTH, "rotation of client tokens"),
     (ClusterVersion::SEVENTH, "revocation of users and roles that leave the settings"),
+    (ClusterVersion::SEVENTH, "changes of clients' permissions"),
 ];
 
 /// How long a request waits for the leader of a new cluster to raise the cluster version from 1. The leader

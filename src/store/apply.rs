@@ -147,6 +147,7 @@ impl<'t> Applier<'t> {
             declared: _,
             purge_copy_max_bytes: _,
             revoke_max_keys: _,
+            rights_change: _,
         } = logged.trailer;
         // The leader's time is recorded even if this request is refused, because later requests without a
         // timestamp take their time from it.
@@ -215,6 +216,10 @@ impl<'t> Applier<'t> {
             Operation::Released(op) => op,
             Operation::RotateToken(rotation) => {
                 let done = self.rotate_token(rotation).map(reply::Outcome::Auth);
+                return self.answer(done);
+            }
+            Operation::ChangeRights(change) => {
+                let done = self.change_rights(change).map(reply::Outcome::Auth);
                 return self.answer(done);
             }
         };

@@ -10,7 +10,7 @@ import { polled } from "./poll.js";
 import {
   badge, card, checkbox, choice, copyable, field, heading, muted, nameCode, primaryButton, row, rowButton, table, toast, validity,
 } from "./widgets.js";
-import { outcomeOfAdministration } from "./writes.js";
+import { outcomeOfAdministration, writeInSession } from "./writes.js";
 
 export function clientsPage({ signal }) {
   const { view, refresh } = polled(signal, async () => {
@@ -25,20 +25,39 @@ export function clientsPage({ signal }) {
   return [heading("Clients", about, primaryButton("New client", () => create(refresh))), view];
 }
 
-const buttons = ({ name, public_key, ticket_expires_at_ms }, signal, refresh) => [
+const buttons = ({ name, rights, public_key, ticket_expires_at_ms }, signal, refresh) => [
+  rowButton("Change", `the permissions of ${name}`, () => change(name, rights, refresh)),
   !public_key && !ticket_expires_at_ms && rowButton("Rotate", `the token of ${name}`, () => rotate(name, signal)),
   rowButton("Revoke", name, () => revoke(name, refresh), "danger"),
 ];
 
-function cells(client) {
-  const { roles, prefixes, ranges, read_only } = client.rights;
-  const rights = [
-    ...roles.map((role) => `role ${escapedText(role)}`),
-    ...prefixes.map((prefix) => (prefix ? `prefix ${escapedText(prefix)}` : "all keys")),
-    ...ranges.map(([start, end]) => `from ${escapedText(start)} until ${escapedText(end)}`),
+/** Lists a client's permissions. Each has its `text`, and the `list` in which the API has it as `item`. */
+function itemsOf({ roles, prefixes, read_prefixes = [], ranges }) {
+  const ofPrefix = (prefix) => (prefix ? `prefix ${escapedText(prefix)}` : "all keys");
+  return [
+    ...roles.map((item) => ({ list: "roles", item, text: `role ${escapedText(item)}` })),
+    ...prefixes.map((item) => ({ list: "prefixes", item, text: ofPrefix(item) })),
+    ...read_prefixes.map((item) => ({ list: "read_prefixes", item, text: `${ofPrefix(item)} (read)` })),
+    ...ranges.map((item) => ({ list: "ranges", item, text: `from ${escapedText(item[0])} until ${escapedText(item[1])}` })),
   ];
-  const chips = rights.map((text) => h("span", { class: "chip" }, text));
-  return [h("strong", {}, escapedText(client.name)), row(chips, read_only && badge("read-only")), credential(client)];
+}
+
+function cells(client) {
+  const chips = itemsOf(client.rights).map(({ text }) => h("span", { class: "chip" }, text));
+  const rights = row(chips.length ? chips : muted("no keys"), client.rights.read_only && badge("read-only"));
+  return [h("strong", {}, escapedText(client.name)), rights, credential(client)];
+}
+
+/** Returns the permissions that were typed into the fields `prefix`, `readPrefix` and `role`. */
+function typedRights({ prefix, readPrefix, role }) {
+  function prefixes(typed) {
+    const text = decode(unescaped(typed));
+    if (text === null) throw new Error("A client's prefix must be UTF-8. Use a role to grant access to a binary prefix.");
+    return text ? [text] : [];
+  }
+  // An older member refuses the field, also if it is empty.
+  const readable = readPrefix && { read_prefixes: prefixes(readPrefix) };
+  return { prefixes: prefixes(prefix), roles: role ? [role] : [], ...readable };
 }
 
 function credential({ public_key, ticket_expires_at_ms: expiry }) {
@@ -61,19 +80,41 @@ function create(refresh) {
     field("Name", "name"),
     choice("Credential", "by", [["ticket", "a ticket for aspen connect"], ["token", "a token"]]),
     field("Prefix", "prefix", { required: false, hint: "A client with neither a prefix nor a role can access all keys." }),
+    field("Keys to read", "readPrefix", { required: false, hint: "Under this prefix, the client can only read and watch." }),
     field("Role", "role", { required: false, hint: "The role root can administer the cluster." }),
     checkbox("Read-only", { name: "readOnly" }),
   ];
-  ask("New client", fields, "Create", async ({ name, by, prefix: typed, role, readOnly }) => {
-    const prefix = decode(unescaped(typed));
-    if (prefix === null) throw new Error("A client's prefix must be UTF-8. Use a role to grant access to a binary prefix.");
-    const rights = { prefixes: prefix ? [prefix] : [], roles: role ? [role] : [], read_only: Boolean(readOnly) };
+  ask("New client", fields, "Create", async ({ name, by, readOnly, ...typed }) => {
+    const rights = { ...typedRights(typed), read_only: Boolean(readOnly) };
     const { token, ticket } = await add({ name, rights, token: by === "token" });
     const title = `Client ${name} was created`;
     const advice = "Run this on the client's machine within an hour. It is a secret, and is shown only once.";
     if (token) showToken(title, token);
     else inform(title, h("p", {}, advice), copyable(`aspen connect ${ticket}`));
     refresh();
+  });
+}
+
+/** Sends only the differences, so that the dialog does not take back what another administrator has changed meanwhile. */
+function change(name, rights, refresh) {
+  const items = itemsOf(rights);
+  const fields = [
+    h("p", {}, nameCode(name), " keeps its token or key. Untick a permission to remove it."),
+    ...items.map(({ text }, index) => checkbox(text, { name: `keep${index}`, checked: true })),
+    field("Add a prefix", "prefix", { required: false }),
+    field("Add keys to read", "readPrefix", { required: false, hint: "Under this prefix, the client can only read and watch." }),
+    field("Add a role", "role", { required: false }),
+    checkbox("Read-only", { name: "readOnly", checked: rights.read_only }),
+    isCaller("client", name) && h("p", {}, "You are signed in as this client, so the change applies to you too."),
+  ];
+  ask("Change permissions", fields, "Save", async (typed, progress) => {
+    const readOnly = Boolean(typed.readOnly);
+    const remove = { read_only: rights.read_only && !readOnly };
+    for (const { list, item } of items.filter((_, index) => !typed[`keep${index}`])) (remove[list] ??= []).push(item);
+    const add = { ...typedRights(typed), read_only: readOnly && !rights.read_only };
+    await writeInSession(`/clients/${encodeURIComponent(name)}/rights`, { remove, add }, progress);
+    toast("Permissions changed");
+    await refresh();
   });
 }
 

@@ -1,13 +1,15 @@
-//! The HTTP handlers that add, list and revoke clients, and replace their tokens. A client is a named
-//! identity with permissions, which authenticates with a public key or a token.
+//! The HTTP handlers that add, list and revoke clients, and change their tokens and permissions. A client is
+//! a named identity with permissions, which authenticates with a public key or a token.
 
 use std::sync::Arc;
 
 use aspen_model::auth_change::Change;
-use aspen_model::json::{ClientsForm, NewClient, NewClientForm, RotateTokenForm};
+use aspen_model::json::{
+    ChangeRightsForm, ClientsForm, NewClient, NewClientForm, RightsForm, RotateTokenForm, SessionForm,
+};
 use aspen_model::reply::Outcome;
 use aspen_model::{AuthError, Client, ClientRevocation, KvError, Reply, Session, limits, signed};
-use aspen_store::mvcc::logged::{LoggedRequest, TokenRotation};
+use aspen_store::mvcc::logged::{LoggedRequest, RightsChange, TokenRotation};
 use axum::extract::State;
 use axum::{Extension, Json};
 use futures::FutureExt;
@@ -115,9 +117,7 @@ pub(crate) async fn rotate(
         ),
     })?;
     ensure_not_configured(&shared, |known| known.name == name)?;
-    let mut logged = LoggedRequest::from(TokenRotation { name: name.clone(), token_hash });
-    logged.request.session =
-        session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
+    let logged = in_session(TokenRotation { name: name.clone(), token_hash }.into(), session);
     let rotation = async {
         match shared.write_in_turn(Policy::OPERATION, &sender, logged).boxed().await {
             // A sender that has replaced its own token is refused if this member repeats the write.
@@ -130,16 +130,55 @@ pub(crate) async fn rotate(
             {
                 Ok(())
             }
-            Ok(Reply { outcome: Some(Outcome::Auth(_)), .. }) => Ok(()),
-            Ok(_) => {
-                let reason = "another write has used that session and sequence".to_owned();
-                Err(KvError::BadRequest { reason }.into())
-            }
-            Err(refusal) => Err(refusal),
+            written => ensure_own_reply(&written?),
         }
     };
     audit.run("client rotate", &name, rotation).await?;
     Ok(Json(json!({ "rotated": name })))
+}
+
+pub(crate) async fn change_rights(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    audit: Audit,
+    PathParam(name): PathParam,
+    body: JsonBody<ChangeRightsForm>,
+) -> Result<Json<Value>, ApiError> {
+    shared.service_for("clients")?;
+    let ChangeRightsForm { remove, add, session, .. } = body.value;
+    ensure_not_configured(&shared, |known| known.name == name)?;
+    let differences = [describe("remove", &remove), describe("add", &add)].concat();
+    if differences.is_empty() {
+        let reason = "the request neither adds nor removes a permission".to_owned();
+        return Err(KvError::BadRequest { reason }.into());
+    }
+    let change = RightsChange { name: name.clone(), removed: remove.into_stored(), added: add.into_stored() };
+    let logged = in_session(change.into(), session);
+    logged.validate()?;
+    let written =
+        async { ensure_own_reply(&shared.write_in_turn(Policy::OPERATION, &sender, logged).boxed().await?) };
+    audit.run("client change", &format!("{name}: {}", differences.join(", ")), written).await?;
+    Ok(Json(json!({ "changed": name })))
+}
+
+/// Lists one half of a change for the audit log, as in `add prefix app/`.
+fn describe(verb: &str, rights: &RightsForm) -> Vec<String> {
+    let items = rights.items().into_iter().chain(rights.read_only.then(|| "read-only".to_owned()));
+    items.map(|item| format!("{verb} {item}")).collect()
+}
+
+fn in_session(mut logged: LoggedRequest, session: Option<SessionForm>) -> LoggedRequest {
+    logged.request.session =
+        session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
+    logged
+}
+
+/// Fails if a session has replayed the reply of a write to keys, so that the client was not changed.
+fn ensure_own_reply(reply: &Reply) -> Result<(), ApiError> {
+    if matches!(reply.outcome, Some(Outcome::Auth(_))) {
+        return Ok(());
+    }
+    Err(KvError::BadRequest { reason: "another write has used that session and sequence".to_owned() }.into())
 }
 
 fn ensure_not_configured(shared: &Shared, is_meant: impl Fn(&Client) -> bool) -> Result<(), AuthError> {

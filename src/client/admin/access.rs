@@ -1,10 +1,13 @@
 //! The operator's calls for access control. They can:
 //!
-//! - Register, list and revoke the cluster's clients, and replace their tokens.
+//! - Register, list and revoke the cluster's clients, and change their tokens and permissions.
 //! - Read the auth revision, a number that rises whenever users or permissions change.
 //! - Read the audit log.
 
-use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm, RotateTokenForm, SessionForm};
+use aspen_model::json::{
+    AuditForm, ChangeRightsForm, ClientsForm, NewClient, NewClientForm, RightsForm, RotateTokenForm,
+    SessionForm,
+};
 use bytes::Bytes;
 use hyper::Method;
 use serde::de::{Error, IgnoredAny};
@@ -69,12 +72,44 @@ impl Admin<'_> {
     /// # Errors
     /// See [`ClientError`]. Below cluster version 6 the code is `cluster_version`.
     pub async fn rotate_client_token(self, name: &str, token: &str) -> Result<(), ClientError> {
+        let mut form = RotateTokenForm::new(token);
+        self.change_in_session(client_path(name) + "/token", move |session| {
+            form.session = Some(session);
+            to_json(&form)
+        })
+        .await
+    }
+
+    /// Takes the permissions `remove` from the registered client `name`, and then gives it those of `add`.
+    /// The client keeps its token or key. [`ChangeRightsForm`] has the details.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Below cluster version 7 the code is `cluster_version`.
+    pub async fn change_client_rights(
+        self,
+        name: &str,
+        remove: RightsForm,
+        add: RightsForm,
+    ) -> Result<(), ClientError> {
+        let mut form = ChangeRightsForm::default();
+        (form.remove, form.add) = (remove, add);
+        self.change_in_session(client_path(name) + "/rights", move |session| {
+            form.session = Some(session);
+            to_json(&form)
+        })
+        .await
+    }
+
+    /// Sends the change that `body` builds. It has a session of its own, so it takes effect once.
+    async fn change_in_session(
+        self,
+        path: String,
+        body: impl FnOnce(SessionForm) -> Bytes,
+    ) -> Result<(), ClientError> {
         let deadline = Deadline::after(self.client.inner.timeout);
         self.client.learn_a_revision(deadline).await?;
-        let mut form = RotateTokenForm::new(token);
-        form.session = Some(SessionForm { id: Uuid::new_v4(), sequence: 1, since: self.client.seen().0 });
-        let path = client_path(name) + "/token";
-        let call = Call::new(Method::POST, path, to_json(&form), Repeat::WithSession, deadline);
+        let session = SessionForm { id: Uuid::new_v4(), sequence: 1, since: self.client.seen().0 };
+        let call = Call::new(Method::POST, path, body(session), Repeat::WithSession, deadline);
         self.client.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 

@@ -11,29 +11,59 @@ use crate::messages::authpb::permission::Type;
 use crate::{AuditRecord, Client, KeyRange, NodeId, PublicKey};
 
 /// A client's permissions. The client may use every key that one of its roles, prefixes or ranges covers. If
-/// all three lists are empty, a new client gets the empty prefix, which covers every key.
+/// all lists are empty, a new client gets the empty prefix, which covers every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RightsForm {
     pub roles: Vec<String>,
     pub prefixes: Vec<String>,
+    /// The prefixes whose keys the client may only read and watch.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub read_prefixes: Vec<String>,
     /// The key ranges that the client may use, each as its first key and its exclusive end.
     pub ranges: Vec<[String; 2]>,
     pub read_only: bool,
 }
 
 impl RightsForm {
+    /// Whether all lists are empty.
+    pub fn lists_nothing(&self) -> bool {
+        self.roles.is_empty()
+            && self.prefixes.is_empty()
+            && self.read_prefixes.is_empty()
+            && self.ranges.is_empty()
+    }
+
     /// Builds a `Client` with this name and these permissions. The client has no public key or token yet.
-    pub fn for_client(self, name: String) -> Client {
-        let Self { roles, mut prefixes, ranges, read_only } = self;
-        if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
-            prefixes.push(String::new());
+    pub fn for_client(mut self, name: String) -> Client {
+        if self.lists_nothing() {
+            self.prefixes.push(String::new());
         }
+        Client { name, ..self.into_stored() }
+    }
+
+    /// Returns exactly these permissions as the cluster stores them: in a `Client` without a name.
+    #[doc(hidden)]
+    pub fn into_stored(self) -> Client {
+        let Self { roles, prefixes, read_prefixes, ranges, read_only } = self;
+        let permit = |kind: Type| {
+            move |KeyRange { key, range_end }| Permission { perm_type: kind.into(), key, range_end }
+        };
         let ranges = ranges.into_iter().map(|[from, to]| KeyRange::span(from, to));
-        let permit =
-            |KeyRange { key, range_end }| Permission { perm_type: Type::Readwrite.into(), key, range_end };
-        let permissions = prefixes.into_iter().map(KeyRange::prefix).chain(ranges).map(permit).collect();
-        Client { name, roles, permissions, read_only, ..Client::default() }
+        let writable = prefixes.into_iter().map(KeyRange::prefix).chain(ranges).map(permit(Type::Readwrite));
+        let readable = read_prefixes.into_iter().map(KeyRange::prefix).map(permit(Type::Read));
+        Client { roles, permissions: writable.chain(readable).collect(), read_only, ..Client::default() }
+    }
+
+    /// Describes each role, prefix and range, as in `prefix app/`.
+    pub fn items(&self) -> Vec<String> {
+        let prefix = |prefix: &String| {
+            if prefix.is_empty() { "all keys".to_owned() } else { format!("prefix {prefix}") }
+        };
+        let roles = self.roles.iter().map(|role| format!("role {role}"));
+        let readable = self.read_prefixes.iter().map(|it| format!("{} (read)", prefix(it)));
+        let ranges = self.ranges.iter().map(|[from, to]| format!("keys from {from} to {to}"));
+        roles.chain(self.prefixes.iter().map(prefix)).chain(readable).chain(ranges).collect()
     }
 }
 
@@ -41,11 +71,14 @@ impl From<&Client> for RightsForm {
     fn from(client: &Client) -> Self {
         let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
         let mut form = Self { roles: client.roles.clone(), read_only: client.read_only, ..Self::default() };
-        for range in client.permissions.iter().map(Permission::range) {
+        for permission in &client.permissions {
+            let range = permission.range();
+            let is_read = permission.perm_type() == Type::Read;
+            let prefixes = if is_read { &mut form.read_prefixes } else { &mut form.prefixes };
             if range == KeyRange::all() {
-                form.prefixes.push(String::new());
+                prefixes.push(String::new());
             } else if range == KeyRange::prefix(&range.key) {
-                form.prefixes.push(text(&range.key));
+                prefixes.push(text(&range.key));
             } else {
                 form.ranges.push([text(&range.key), text(&range.range_end)]);
             }
@@ -56,17 +89,28 @@ impl From<&Client> for RightsForm {
 
 impl fmt::Display for RightsForm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let prefix = |prefix: &String| {
-            if prefix.is_empty() { "all keys".to_owned() } else { format!("prefix {prefix}") }
-        };
-        let roles = self.roles.iter().map(|role| format!("role {role}"));
-        let ranges = self.ranges.iter().map(|[from, to]| format!("keys from {from} to {to}"));
-        let all: Vec<String> = roles.chain(self.prefixes.iter().map(prefix)).chain(ranges).collect();
-        if all.is_empty() {
+        if self.lists_nothing() {
             return f.write_str("no keys");
         }
-        write!(f, "{}{}", all.join(", "), if self.read_only { ", read-only" } else { "" })
+        write!(f, "{}{}", self.items().join(", "), if self.read_only { ", read-only" } else { "" })
     }
+}
+
+/// The body of `POST /clients/{name}/rights`, which changes a client's permissions. The client keeps its
+/// token or key, and all permissions that the body does not name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ChangeRightsForm {
+    /// What the client loses. It must have each item, and a prefix matches whether or not it allows writes.
+    /// With `read_only`, the client may write again.
+    pub remove: RightsForm,
+    /// What the client gains afterwards. An item replaces the client's permission for the same keys. With
+    /// `read_only`, the client may no longer write.
+    pub add: RightsForm,
+    /// With a session, a delayed copy of the request cannot undo a later change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionForm>,
 }
 
 /// The body of `POST /clients`, which registers a client. If it sets neither `public_key` nor `token`, the

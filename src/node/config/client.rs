@@ -27,6 +27,8 @@ struct Table {
     #[serde(default)]
     prefixes: Vec<String>,
     #[serde(default)]
+    read_prefixes: Vec<String>,
+    #[serde(default)]
     ranges: Vec<[String; 2]>,
     #[serde(default)]
     read_only: bool,
@@ -46,16 +48,17 @@ impl<'de> Deserialize<'de> for ClientSetting {
                 let public_key: PublicKey = key.parse().map_err(D::Error::custom)?;
                 Self { public_key, name: public_key.short(), rights: RightsForm::default() }
             }
-            TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
+            TextOr::Table(Table { name, public_key, roles, prefixes, read_prefixes, ranges, read_only }) => {
+                let rights = RightsForm { roles, prefixes, read_prefixes, ranges, read_only };
                 // Refuse a table that has no roles, prefixes or ranges, because such a client would get
                 // access to all keys. Otherwise, removing a client's last prefix would give it full access.
-                if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
+                if rights.lists_nothing() {
                     let reason = format!(
                         "client '{name}' has no roles, prefixes or ranges; prefixes = [\"\"] grants all keys"
                     );
                     return Err(D::Error::custom(reason));
                 }
-                Self { public_key, name, rights: RightsForm { roles, prefixes, ranges, read_only } }
+                Self { public_key, name, rights }
             }
         })
     }

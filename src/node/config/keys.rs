@@ -208,7 +208,7 @@ pub const KEYS: &[Key] = &[
         .reloadable(),
     Key::new("client_keys", Kind::List, Default::EmptyList)
         .allows("public keys of clients, each 64 hex digits as `aspen-node keygen` prints them; in a \
-            configuration file, also tables of name, public_key, roles, prefixes, ranges and read_only")
+            configuration file, also tables of name, public_key, roles, prefixes, read_prefixes, ranges and read_only")
         .description("Clients that may use `aspen connect`, in addition to those that were added to the \
             cluster. A bare public key may read and write all keys. A table restricts the permissions: `{ \
             name = \"ci\", public_key = \"b95f…\", prefixes = [\"ci/\"], read_only = true }`.")

@@ -241,7 +241,7 @@ impl DiskAdmission {
         let (reader, none) = (&self.replica.reader, DeleteCost::default());
         let op = match logged.operation() {
             Operation::Released(op) => op,
-            Operation::RotateToken(_) => return Ok((Growth::Frees, none, 0)),
+            Operation::RotateToken(_) | Operation::ChangeRights(_) => return Ok((Growth::Frees, none, 0)),
         };
         let (adds, lists) = match op {
             // A purge only copies pages, and each member limits those copies by writing checkpoints in time.

@@ -69,7 +69,8 @@ fn creates_leases(operation: Operation<'_>) -> bool {
             | Op::Auth(_)
             | Op::Noop(_),
         )
-        | Operation::RotateToken(_) => false,
+        | Operation::RotateToken(_)
+        | Operation::ChangeRights(_) => false,
     }
 }
 

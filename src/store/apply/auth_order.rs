@@ -46,7 +46,10 @@ impl Applier<'_> {
         // Only administrators may send these operations. A change without an author comes from a member's
         // settings, and was planned for exactly the users and roles of its revision.
         let is_of_administrator = !logged.trailer.author.is_empty()
-            && matches!(logged.operation(), Operation::Released(Op::Auth(_)) | Operation::RotateToken(_));
+            && matches!(
+                logged.operation(),
+                Operation::Released(Op::Auth(_)) | Operation::RotateToken(_) | Operation::ChangeRights(_)
+            );
         Ok(!is_of_administrator || !(self.streak_start()?..auth.revision).contains(&seen))
     }
 

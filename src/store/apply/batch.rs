@@ -71,7 +71,7 @@ impl BatchEntry {
                 Operation::Released(Op::Restore(step)) => matches!(step.step, Some(Step::Commit(_))),
                 Operation::Released(Op::Noop(_)) => !logged.trailer.declared.is_empty(),
                 Operation::Released(op) => matches!(op, Op::Admission(_) | Op::Auth(_)),
-                Operation::RotateToken(_) => true,
+                Operation::RotateToken(_) | Operation::ChangeRights(_) => true,
             },
             BatchPayload::Legacy(_) | BatchPayload::Membership(_) => true,
         }

@@ -1,6 +1,6 @@
-//! Adds and revokes the cluster's registered clients, replaces their tokens, and redeems their tickets. A
-//! ticket is a secret with which a client registers its public key. Redeeming it stores that key in the
-//! client's record.
+//! Adds and revokes the cluster's registered clients, changes their tokens and permissions, and redeems their
+//! tickets. A ticket is a secret with which a client registers its public key. Redeeming it stores that key
+//! in the client's record.
 
 use aspen_model::{
     AuthError, AuthNoun, AuthReply, CLIENTS_MAX_COUNT, Client, ClientRedemption, KvError, ROOT,
@@ -9,8 +9,8 @@ use prost::Message;
 
 use super::auth::refused;
 use super::{Applier, Failure};
-use crate::mvcc::auth::{all_clients, client_key};
-use crate::mvcc::logged::TokenRotation;
+use crate::mvcc::auth::{self, all_clients, client_key};
+use crate::mvcc::logged::{RightsChange, TokenRotation};
 use crate::mvcc::table::Table;
 
 impl Applier<'_> {
@@ -63,6 +63,23 @@ impl Applier<'_> {
         Ok(AuthReply {})
     }
 
+    /// Changes a client's permissions. The auth revision rises, so its open watches are checked again, and so
+    /// are its writes that are still in flight.
+    pub(super) fn change_rights(&mut self, change: &RightsChange) -> Result<AuthReply, Failure> {
+        let name = &change.name;
+        let client = auth::client(self.tables, name)?
+            .ok_or_else(|| refused(AuthError::NotFound { what: AuthNoun::Client, name: name.clone() }))?;
+        for role in change.added.roles.iter().filter(|role| *role != ROOT) {
+            self.role(role)?;
+        }
+        let changed = with_change(client.clone(), change)?;
+        if changed != client {
+            self.put_client(&changed);
+            self.head.auth.revision += 1;
+        }
+        Ok(AuthReply {})
+    }
+
     /// Redeems a client's ticket, which binds the client to the redeeming public key. The same key may redeem
     /// the ticket again, because a client asks several members at once.
     pub(super) fn redeem_client_ticket(
@@ -94,6 +111,38 @@ impl Applier<'_> {
     fn put_client(&mut self, client: &Client) {
         self.put_auth(&client_key(&client.name), &client.encode_to_vec());
     }
+}
+
+/// Returns `client` as it is after `change`. It fails if the client lacks something that it is to lose,
+/// because the sender has then probably mistyped it, and the client would keep the access that was to end.
+fn with_change(mut client: Client, change: &RightsChange) -> Result<Client, KvError> {
+    let RightsChange { name, removed, added } = change;
+    let has_all = removed.roles.iter().all(|role| client.roles.contains(role))
+        && removed
+            .permissions
+            .iter()
+            .all(|it| client.permissions.iter().any(|own| own.range() == it.range()));
+    if !has_all {
+        let reason = format!(
+            "client '{name}' lacks a role, prefix or range that was to be removed; nothing was changed"
+        );
+        return Err(KvError::BadRequest { reason });
+    }
+    client.roles.retain(|role| !removed.roles.contains(role));
+    client.permissions.retain(|own| removed.permissions.iter().all(|it| it.range() != own.range()));
+    for role in &added.roles {
+        if !client.roles.contains(role) {
+            client.roles.push(role.clone());
+        }
+    }
+    for permission in &added.permissions {
+        client.permissions.retain(|own| own.range() != permission.range() || own == permission);
+        if !client.permissions.contains(permission) {
+            client.permissions.push(permission.clone());
+        }
+    }
+    client.read_only = added.read_only || (client.read_only && !removed.read_only);
+    client.validate_rights().map(|()| client)
 }
 
 fn ensure_key_is_free(clients: &[Client], key: &[u8]) -> Result<(), Failure> {

@@ -76,7 +76,7 @@ pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeReques
     let logged = LoggedRequest { request: request.0, trailer };
     let is_known = match logged.known_operation() {
         Some(Operation::Released(_)) => logged.request.is_known(),
-        Some(Operation::RotateToken(_)) => true,
+        Some(Operation::RotateToken(_) | Operation::ChangeRights(_)) => true,
         None => false,
     };
     if !has_known_fields || !is_known {

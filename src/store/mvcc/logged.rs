@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use aspen_model::request::Op;
-use aspen_model::{Author, ClusterVersion, KvError, Noop, Request};
+use aspen_model::{Author, Client, ClusterVersion, KvError, Noop, Request};
 use bytes::Bytes;
 use prost::Message;
 
@@ -18,7 +18,7 @@ use super::declared::Item;
 pub(super) const TRAILER_FIELDS: Range<u32> = 32..100;
 
 /// The fields that members append to a request in the log. They are stored on disk, and must stay stable.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub struct Trailer {
     /// When the leader proposed the request, in milliseconds since 1970 and with a precision of one second.
     /// New revisions are stamped with this time until a request carries a later time. Only the leader sets
@@ -55,6 +55,24 @@ pub struct Trailer {
     /// to further revocations. Only the leader sets it. It needs cluster version 7.
     #[prost(uint32, tag = "42")]
     pub revoke_max_keys: u32,
+    /// The write's operation, if it changes a client's permissions. It needs cluster version 7.
+    #[prost(message, optional, boxed, tag = "43")]
+    pub rights_change: Option<Box<RightsChange>>,
+}
+
+/// Changes a client's permissions, and keeps its credential. It is stored on disk, and must stay stable.
+///
+/// It names only the differences, so two administrators who change one client do not overwrite each other. Of
+/// `removed` and `added`, only the roles, the permissions and `read_only` count.
+#[derive(Clone, PartialEq, Message)]
+pub struct RightsChange {
+    /// The client's name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, required, tag = "2")]
+    pub removed: Client,
+    #[prost(message, required, tag = "3")]
+    pub added: Client,
 }
 
 /// Replaces a client's token, and keeps its name and permissions. It is stored on disk, and must stay stable.
@@ -86,6 +104,8 @@ pub enum Operation<'a> {
     Released(&'a Op),
     /// The replacement of a client's token.
     RotateToken(&'a TokenRotation),
+    /// A change of a client's permissions.
+    ChangeRights(&'a RightsChange),
 }
 
 impl LoggedRequest {
@@ -98,10 +118,11 @@ impl LoggedRequest {
 
     /// Returns the write's operation, or `None` if it has none that this build knows.
     pub(super) fn known_operation(&self) -> Option<Operation<'_>> {
-        match (&self.request.op, self.trailer.token_rotation.as_deref()) {
-            (Some(op), None) => Some(Operation::Released(op)),
-            (None, Some(rotation)) => Some(Operation::RotateToken(rotation)),
-            (None, None) | (Some(_), Some(_)) => None,
+        match (&self.request.op, &self.trailer.token_rotation, &self.trailer.rights_change) {
+            (Some(op), None, None) => Some(Operation::Released(op)),
+            (None, Some(rotation), None) => Some(Operation::RotateToken(rotation)),
+            (None, None, Some(change)) => Some(Operation::ChangeRights(change)),
+            _ => None,
         }
     }
 
@@ -128,15 +149,19 @@ impl LoggedRequest {
         if !(declared.is_empty() || may_record && Item::decode_all(declared).is_some()) {
             return bad("its declared users and roles are invalid");
         }
+        // The session has the same rules as that of any other write.
+        let validate_session = || Request { op: Some(Op::Noop(Noop {})), ..self.request.clone() }.validate();
         match self.known_operation() {
             None if self.request.op.is_some() => bad("it contains two operations"),
             Some(Operation::Released(_)) | None => self.request.validate(),
             Some(Operation::RotateToken(rotation)) if rotation.token_hash.len() != 32 => {
                 bad("the hash of a token must have 32 bytes")
             }
-            // The session has the same rules as that of any other write.
-            Some(Operation::RotateToken(_)) => {
-                Request { op: Some(Op::Noop(Noop {})), ..self.request.clone() }.validate()
+            Some(Operation::RotateToken(_)) => validate_session(),
+            Some(Operation::ChangeRights(RightsChange { removed, added, .. })) => {
+                removed.validate_rights()?;
+                added.validate_rights()?;
+                validate_session()
             }
         }
     }
@@ -152,11 +177,13 @@ impl LoggedRequest {
             declared,
             purge_copy_max_bytes,
             revoke_max_keys,
+            rights_change,
         } = &self.trailer;
         let of_trailer = match (proposed_at_ms, original_bytes, salt) {
             _ if !declared.is_empty() || *purge_copy_max_bytes != 0 || *revoke_max_keys != 0 => {
                 ClusterVersion::SEVENTH
             }
+            _ if rights_change.is_some() => ClusterVersion::SEVENTH,
             _ if !author.is_empty() || token_rotation.is_some() => ClusterVersion::SIXTH,
             (0, 0, 0) => ClusterVersion::FIRST,
             (_, _, 0) => ClusterVersion::FOURTH,
@@ -175,6 +202,13 @@ impl From<Request> for LoggedRequest {
 impl From<TokenRotation> for LoggedRequest {
     fn from(rotation: TokenRotation) -> Self {
         let trailer = Trailer { token_rotation: Some(Box::new(rotation)), ..Trailer::default() };
+        Self { request: Request::default(), trailer }
+    }
+}
+
+impl From<RightsChange> for LoggedRequest {
+    fn from(change: RightsChange) -> Self {
+        let trailer = Trailer { rights_change: Some(Box::new(change)), ..Trailer::default() };
         Self { request: Request::default(), trailer }
     }
 }
@@ -226,6 +260,17 @@ mod tests {
         logged.trailer.revoke_max_keys = 5;
         assert_eq!(logged.trailer.encode_to_vec(), [0xd0, 2, 5]);
         assert_eq!((logged.validate(), logged.needs()), (Ok(()), ClusterVersion::SEVENTH));
+    }
+
+    #[test]
+    fn change_of_permissions_is_stable_and_needs_version_7() {
+        let added = Client { read_only: true, ..Client::default() };
+        let logged =
+            LoggedRequest::from(RightsChange { name: "a".to_owned(), removed: Client::default(), added });
+        let proposal = encode_with(&logged.request, &logged.trailer).unwrap();
+        assert_eq!(proposal.0[..], [0xda, 2, 9, 0x0a, 1, b'a', 0x12, 0, 0x1a, 2, 0x40, 1]);
+        assert_eq!((logged.validate(), logged.needs()), (Ok(()), ClusterVersion::SEVENTH));
+        assert_eq!(decode_request(&proposal), Ok(logged));
     }
 
     #[test]

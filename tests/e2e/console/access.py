@@ -81,6 +81,19 @@ def client_has_its_own_rights_until_it_is_revoked(person, node, other, _):
     person.see("You were signed out")
 
 
+def permissions_change_and_the_token_stays(person, node, *_):
+    client = node.as_client("grower", prefixes=["old/", "kept/"])
+    person.open(node.url, "#clients")
+    person.click("Change the permissions of grower")
+    person.click("prefix old/")
+    person.fill("Add keys to read", "services/")
+    person.answer("Save")
+    person.see("prefix services/ (read)")
+    [rights] = [entry["rights"] for entry in node.call("/clients")["clients"] if entry["name"] == "grower"]
+    assert (rights["prefixes"], rights["read_prefixes"]) == (["kept/"], ["services/"])
+    assert client.call("/read", {"get": {"key": "services/a"}})["kvs"] == []
+
+
 def token_is_shown_before_it_is_rotated(person, node, other, _):
     def is_accepted(token):
         try:

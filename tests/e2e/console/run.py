@@ -54,6 +54,7 @@ SCENARIOS = [
     (administration.ticket_is_created_copied_and_revoked, None),
     (administration.backup_is_downloaded_whole, None),
     (access.client_has_its_own_rights_until_it_is_revoked, "status of 40[13]"),
+    (access.permissions_change_and_the_token_stays, None),
     (access.token_is_shown_before_it_is_rotated, "status of 401"),
     (access.interrupted_rotation_keeps_the_person_signed_in, "status of 40[01]"),
     (access.rotation_opens_one_dialog_on_its_own_page, None),

@@ -71,6 +71,7 @@ def keys_and_leases(api):
     assert api("GET /leases/{id}", id=lease)["keys"] == ["a"]
     api("POST /leases/{id}/renew", id=lease)
     api("DELETE /leases/{id}", id=lease)
+    api("GET /value", query={"key": "a"}, status=404)
     api("GET /readable-prefixes")
     api("GET /whoami")
     api("GET /declared-users")
@@ -86,6 +87,7 @@ def keys_and_leases(api):
 
     api("POST /write", {"put": {"key": "Yg==", "value": "/w=="}, "encoding": "base64"})
     api("POST /read", {"get": {"key": "b"}}, status=406)
+    assert api("GET /value", query={"key": "b"}) == b"\xff"
     # The value that is not UTF-8 ends the watch.
     events = api("GET /watch", query={"from": first, "previous": "true"})
     assert all(part in events for part in [b'"put"', b'"delete"', b'"previous"', b"event: error"]), events
@@ -128,6 +130,8 @@ def clients(api):
     api("POST /clients", {"name": "laptop"})
     assert len(api("GET /clients")["clients"]) == 2
     api("GET /clients", headers={"Authorization": f"Bearer {token}"}, status=403)
+    api("POST /clients/{name}/rights", {"add": {"read_prefixes": ["services/"]}}, name="ci")
+    assert api("GET /clients")["clients"][0]["rights"]["read_prefixes"] == ["services/"]
     api("POST /clients/{name}/token", {"token": "aspentoken" + "0" * 64}, name="ci")
     api("DELETE /clients/{name}", name="ci")
     assert api("GET /audit")["records"]
