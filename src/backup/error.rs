@@ -2,6 +2,7 @@
 
 pub mod author;
 pub mod chain;
+pub mod directory;
 pub mod export;
 pub mod storage;
 
@@ -15,6 +16,7 @@ use aspen_store::copies::backup::BackupError;
 
 use self::author::AuthorError;
 use self::chain::{ChainError, Fault};
+use self::directory::DirectoryError;
 use self::export::ExportError;
 use self::storage::{Cause, Failure, StorageError};
 
@@ -58,6 +60,8 @@ pub enum Error {
     NoCatalog { path: PathBuf },
     #[error("cannot import the file: {0}; nothing was changed")]
     BadExport(#[from] ExportError),
+    #[error("{0}; nothing was changed")]
+    Directory(#[from] DirectoryError),
     #[error("the export would be larger than the limit of {}", bytesize::ByteSize(*max_bytes))]
     ExportTooLarge { max_bytes: u64 },
 }
@@ -115,7 +119,10 @@ impl Error {
             Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
             Self::NoCatalog { .. } => ("bad_input", "restore or copy the file as it is"),
             Self::BadExport(error) => (code::BAD_JSON, error.action()),
-            Self::ExportTooLarge { .. } => ("input_too_large", "export longer prefixes, or take a backup"),
+            Self::Directory(error) => ("bad_input", error.action()),
+            Self::ExportTooLarge { .. } => {
+                ("input_too_large", "export to a directory with --dir, or take a backup")
+            }
             Self::Stopped => ("interrupted", "repeat the command"),
         };
         ErrorBody::new(code, self.to_string(), action)

@@ -13,8 +13,10 @@
 //! # Invariants
 //! Equal keys and values give equal files, so a file has no revision, time or lease.
 
+pub mod directory;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
+mod names;
 
 use std::collections::HashMap;
 

@@ -76,7 +76,7 @@ fn matches(pattern: &[u8], key: &[u8]) -> bool {
     true
 }
 
-/// A set of keys: either all keys that match any of several selectors, or all keys in one range.
+/// A set of keys: either all keys that match any of several selectors, or all keys in some ranges.
 #[derive(Clone, Debug)]
 pub struct Selection {
     pub(crate) selectors: Vec<Selector>,
@@ -91,6 +91,12 @@ impl Selection {
         ranges.sort_by_key(|range| (range.key.clone(), range.is_key()));
         ranges.dedup_by(|later, earlier| earlier.contains(&later.key));
         Self { selectors, ranges }
+    }
+
+    /// Selects all keys of `ranges`, which are in ascending order and do not overlap. Returns `None` if there
+    /// are none.
+    pub fn of_ranges(ranges: Vec<KeyRange>) -> Option<Self> {
+        (!ranges.is_empty()).then_some(Self { selectors: Vec::new(), ranges })
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {

@@ -27,3 +27,16 @@ pub(crate) fn sync(file: &File) -> io::Result<()> {
 pub(crate) fn sync(file: &File) -> io::Result<()> {
     file.sync_data()
 }
+
+/// Makes all changes below an open directory durable. It is much faster than a sync of each file.
+#[cfg(all(target_os = "linux", not(plain_unix)))]
+pub(crate) fn sync_tree(directory: &File) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(directory)?)
+}
+
+/// Makes all changes below an open directory durable.
+#[cfg(any(not(target_os = "linux"), plain_unix))]
+pub(crate) fn sync_tree(directory: &File) -> io::Result<()> {
+    rustix::fs::sync();
+    directory.sync_all()
+}

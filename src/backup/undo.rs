@@ -10,6 +10,8 @@
 //!   nothing, and a compaction cannot stop a restore halfway.
 //! - A value that a client writes after the command has begun to read the cluster's keys is never overwritten
 //!   or deleted.
+//! - An import that demands a plan treats each value that was written after the dry run in the same way, and
+//!   then fails.
 //! - An undo skips each key that a later revision has changed again. Optionally, it fails instead. If the
 //!   undo fits into one transaction, such a failure writes nothing at all.
 //! - An undo by author also skips a key that another or an unknown author has written after the first undone
@@ -23,6 +25,7 @@
 mod deletions;
 mod leases;
 mod plan;
+mod plan_id;
 mod revisions;
 mod rules;
 mod undone;
@@ -30,6 +33,7 @@ mod writer;
 
 pub use self::deletions::Deletions;
 pub use self::plan::{Change, Plan, Tally};
+pub use self::plan_id::PlanId;
 pub use self::revisions::Revisions;
 pub use self::rules::{Action, Basis, Rules};
 pub use self::undone::{AuthoredChanges, Extent, LastChanges, PastWrite};

@@ -11,14 +11,15 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::leases::Leases;
+use super::plan_id::{PlanId, PlanIdBuilder};
 use super::revisions::Revisions;
 use super::rules::{Action, Basis, Rules, decide_undone};
 use super::undone::{LastChanges, PastWrite, Undone};
 use crate::error::Error;
 use crate::history::Count;
 use crate::progress::key_counter;
-use crate::rows::Rows;
-use crate::selection::Selector;
+use crate::rows::{At, Reading, Rows};
+use crate::selection::{Selection, Selector};
 use crate::spool::{Spool, Spooled};
 
 /// An upper bound on the bytes that each change adds to a transaction, besides its key and value. A change
@@ -34,7 +35,7 @@ pub struct Change {
     pub value: Option<Bytes>,
     /// The value that the key has now. It is present only if the key exists, and a dry run prints the values.
     pub current_value: Option<Bytes>,
-    /// The lease to restore. In a dry run, it is the lease that the key has now.
+    /// The lease to restore. If nothing is written, it is the lease that the key has now.
     pub lease: i64,
     /// The write for which an undo by author keeps the key.
     pub later: Option<PastWrite>,
@@ -129,6 +130,15 @@ pub struct Tally {
     /// How many of the changed keys an undo by author has only partly undone, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partly_undone: Option<u64>,
+    /// The value with which an import can demand the changes of this comparison.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<PlanId>,
+    /// Whether an import's changes fit into one transaction under the default limits, which makes it atomic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fits_one_write: Option<bool>,
+    /// The revision of this command's first write.
+    #[serde(skip)]
+    pub first_write: Option<Revision>,
 }
 
 impl Tally {
@@ -138,6 +148,7 @@ impl Tally {
             Some(own) if own.last.0 + 1 == revision.0 => Some(Revisions { last: revision, ..own }),
             _ => None,
         };
+        self.first_write.get_or_insert(revision);
         self.writes += 1;
         self.revision = revision;
     }
@@ -161,7 +172,8 @@ pub struct Plan {
     /// The first key to be changed that the user may have selected by accident. Such a key matches only a
     /// prefix that ends in the middle of a path segment, as `shop-test` matches the prefix `shop`.
     pub neighbour: Option<Bytes>,
-    /// The first key that makes an undo fail, because a later revision has written it again.
+    /// The first key that makes an undo or an import with a demanded plan fail, because a later revision has
+    /// written it again.
     pub refused_key: Option<Bytes>,
     /// The later write of `refused_key`, if the plan has read it.
     pub refused_by: Option<PastWrite>,
@@ -170,9 +182,9 @@ pub struct Plan {
     pub writes_leased: bool,
     pub(super) size: Size,
     changes: Spooled,
-    /// The keys that an undo has skipped or only partly undone. They are collected to be listed after the
-    /// writes.
-    unfinished: Spool,
+    /// The keys to list after the writes: those that an undo has skipped or only partly undone, and those of
+    /// an import that differed.
+    listed: Spool,
 }
 
 impl Plan {
@@ -205,18 +217,25 @@ impl Plan {
             writes_leased: false,
             size: Size::default(),
             changes: Spool::default().finish()?,
-            unfinished: Spool::default(),
+            listed: Spool::default(),
         };
         let mut last_changes = last_changes.map(|changes| changes.0.finish()).transpose()?;
         let mut spool = Spool::default();
         let mut granted = BTreeSet::new();
         let mut leases = Leases::Unknown;
+        let unchanged_since = rules.demanded.map_or(began, |dry_run| dry_run.revision);
+        let flags = [rules.replaces, rules.overwrites];
+        let mut id = (rules.basis == Basis::Export)
+            .then(|| PlanIdBuilder::new(unchanged_since, client.cluster_id(), selection.ranges(), flags));
         old.progress = key_counter("compare");
         current.progress = old.progress.clone();
         while let Some(pair) = next_pair(&mut old, &mut current, last_changes.as_mut()).await? {
+            if let Some((id, imported)) = id.as_mut().zip(pair.old.as_ref()) {
+                id.add(imported, pair.now.as_ref());
+            }
             let decision = match &pair.undone {
                 Some(undone) => Some(decide_undone(pair.old.as_ref(), undone, pair.now.as_ref())),
-                None => rules.decide(pair.old.as_ref(), pair.now.as_ref(), began),
+                None => rules.decide(pair.old.as_ref(), pair.now.as_ref(), unchanged_since),
             };
             let Some(action) = decision else { continue };
             if pair.old.is_some() || rules.may_empty() {
@@ -245,14 +264,33 @@ impl Plan {
                 key: pair.key,
                 value: pair.old.map(|row| row.value),
                 current_value: pair.now.filter(|_| rules.shows_values).map(|row| row.value),
-                lease: if rules.is_dry_run { now.lease } else { old.lease },
+                lease: if action.writes() && !rules.is_dry_run { old.lease } else { now.lease },
                 later: later.filter(|_| action == Action::KeepChanged),
                 restored: restored.filter(|_| action.writes()),
                 seen_revision: now.mod_revision,
             };
             plan.add(change, rules.rank(&old), &mut spool)?;
         }
+        plan.tally.plan = id.map(PlanIdBuilder::finish);
+        plan.tally.fits_one_write = plan.tally.plan.map(|_| plan.fits_one_write());
         Ok(Self { changes: spool.finish()?, ..plan })
+    }
+
+    /// Returns the first key to be created that existed at `revision`, so that a client has deleted it since.
+    /// It needs the cluster's history, and uses up the plan.
+    pub async fn first_deleted(
+        mut self,
+        client: &KvClient,
+        revision: Revision,
+    ) -> Result<Option<Bytes>, Error> {
+        let reading = Reading { keys_only: true, ..At::Revision(revision).into() };
+        let mut earlier = Rows::of_cluster(client, Selection::new(self.selectors.clone()), reading).await?;
+        while let Some(Change { action, key, .. }) = self.pop()? {
+            if action == Action::Create && earlier.seek(&key).await?.is_some() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
     }
 
     /// Adds a change to the plan. If the change will be written, or a dry run must list it, it is pushed to
@@ -271,39 +309,40 @@ impl Plan {
         spool.push(rank, &change.into_row())
     }
 
-    /// Counts `action` in `tally` as the final outcome for the key of `change`. If an undo has skipped the
-    /// key or only partly undone it, the key is also saved to be listed later. The first skipped key that
-    /// makes the undo fail is recorded in `refused_key`.
+    /// Counts `action` in `tally` as the final outcome for the key of `change`, and saves the key if it is to
+    /// be listed later. The first key that makes the command fail is recorded in `refused_key`.
     pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         *self.tally.counts.entry(action).or_default() += 1;
-        let is_changed = matches!(action, Action::KeepChanged | Action::Conflict);
-        if self.rules.refuses_changed && is_changed && self.refused_key.is_none() {
+        if self.rules.refuses(change.action, action, change.seen_revision) && self.refused_key.is_none() {
             (self.refused_key, self.refused_by) = (Some(change.key.clone()), change.later.clone());
         }
         let restored = change.restored.clone().filter(|_| action.writes());
         if restored.is_some() {
             *self.tally.partly_undone.get_or_insert(0) += 1;
         }
-        let is_finished = action == Action::Unchanged || (action.writes() && restored.is_none());
-        if !self.rules.is_undo() || self.rules.is_dry_run || is_finished {
+        let is_listed = match self.rules.basis {
+            Basis::Undo(_) => action != Action::Unchanged && (!action.writes() || restored.is_some()),
+            Basis::Export => !matches!(action, Action::Unchanged | Action::KeepNew),
+            _ => false,
+        };
+        if self.rules.is_dry_run || !is_listed {
             return Ok(());
         }
         let key = change.key.clone();
         let later = change.later.clone();
         let named = Change { action, key, value: None, current_value: None, later, restored, ..*change };
-        self.unfinished.push(0, &named.into_row())
+        self.listed.push(0, &named.into_row())
     }
 
     /// Ends the writing phase, and discards any changes that were not written. From then on, [`Self::pop`]
-    /// returns the keys that an undo has skipped or only partly undone.
+    /// returns the keys to list.
     pub(super) fn end_writes(&mut self) -> Result<(), Error> {
-        self.changes = std::mem::take(&mut self.unfinished).finish()?;
+        self.changes = std::mem::take(&mut self.listed).finish()?;
         Ok(())
     }
 
     /// Returns the next change to write. In a dry run, it returns the next key that differs between the
-    /// source and the cluster. After `end_writes`, it returns the next key that an undo has skipped or only
-    /// partly undone.
+    /// source and the cluster. After `end_writes`, it returns the next key to list.
     pub fn pop(&mut self) -> Result<Option<Change>, Error> {
         Ok(self.changes.pop()?.map(Change::from_row))
     }

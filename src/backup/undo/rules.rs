@@ -3,6 +3,7 @@
 use aspen_model::{KeyValue, Revision};
 use serde::Serialize;
 
+use super::plan_id::PlanId;
 use super::revisions::Revisions;
 use super::undone::Undone;
 
@@ -94,6 +95,8 @@ pub struct Rules {
     pub is_dry_run: bool,
     /// Whether a dry run shows each key's current value, and the value that would be restored.
     pub shows_values: bool,
+    /// The dry run whose changes an import must make, and no others.
+    pub demanded: Option<PlanId>,
 }
 
 impl Rules {
@@ -104,6 +107,15 @@ impl Rules {
 
     pub fn is_undo(self) -> bool {
         matches!(self.basis, Basis::Undo(_))
+    }
+
+    /// Whether the command fails because of a key for which `planned` has become `outcome`. `seen_revision`
+    /// is the key's `mod_revision` when it was compared.
+    pub(super) fn refuses(self, planned: Action, outcome: Action, seen_revision: i64) -> bool {
+        let is_since_dry_run =
+            |dry_run: PlanId| planned.writes() || Revision::from(seen_revision) > dry_run.revision;
+        matches!(outcome, Action::KeepChanged | Action::Conflict)
+            && (self.refuses_changed || self.demanded.is_some_and(is_since_dry_run))
     }
 
     /// Decides what happens to a key, given its row in the source (`old`) and in the cluster (`now`). `began`

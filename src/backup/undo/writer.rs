@@ -77,9 +77,9 @@ impl<'a> Writer<'a> {
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            // Stop when all changes are written. Also stop if an undo must fail because a later revision has
-            // changed one of its keys, provided that the undo is a single transaction (it then has no
-            // progress bar). Nothing has been written in that case.
+            // Stop when all changes are written. Also stop if the command must fail because a client has
+            // changed one of its keys, provided that it has not begun a series of transactions (it then has
+            // no progress bar). Nothing has been written in that case.
             if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
                 self.plan.end_writes()?;
                 return Ok(self.first_too_large);
