@@ -87,6 +87,11 @@ pub(crate) enum ApiError {
     BadClusterId { given: String },
     #[error("this node belongs to cluster {own}, but the request is for cluster {asked}")]
     OtherCluster { own: ClusterId, asked: ClusterId },
+    /// The error names no cluster, because its sender is not admitted.
+    #[error(
+        "the token is unknown here, because this node belongs to another cluster than the request is for"
+    )]
+    NotAdmittedByOtherCluster,
     #[error("cross-site request refused: the header '{header}' shows that another site sent it")]
     FromPage { header: &'static str },
     #[error("the host name '{host}' is not allowed on this node, which protects against DNS rebinding")]

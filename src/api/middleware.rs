@@ -124,11 +124,20 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             Box::pin(ended_login::cancel_watches(Node(shared.clone()), sender, body)).await
         }
         Err(Unadmitted::Sender(refused)) => {
+            let is_for_other_cluster = !is_of_etcd
+                && matches!(
+                    shared.own_cluster.check(&*shared.api.cluster, &head.headers),
+                    Err(ApiError::OtherCluster { .. })
+                );
             // A client that misses this refusal would not know that it must log in again.
             if !is_grpc && matches!(refused, ApiError::Kv(KvError::Auth(AuthError::BadToken))) {
                 Box::pin(body::drain_refused(Request::from_parts(head, body))).await;
             }
             match refused {
+                // A client must be able to tell this from a revocation, after which it need not try again.
+                ApiError::Kv(KvError::Auth(AuthError::NotAdmitted)) if is_for_other_cluster => {
+                    refuse(ApiError::NotAdmittedByOtherCluster)
+                }
                 ApiError::Kv(error) if is_of_etcd && !is_grpc && error != AuthError::NotAdmitted.into() => {
                     refused_as_json(error.into())
                 }

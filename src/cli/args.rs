@@ -6,6 +6,8 @@ mod bench;
 mod cluster;
 mod context;
 pub(crate) mod duration;
+mod import;
+mod jobs;
 mod keys;
 mod member_ref;
 mod moment;
@@ -18,23 +20,22 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aspen_client::environment::context::Connection;
+use aspen_client::Address;
 use aspen_client::environment::{self, DEFAULT_ADDR};
-use aspen_client::{Address, Login};
 use aspen_model::ClusterId;
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
-pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs, SecretArgs};
+pub use self::access::{AddClientArgs, ChangeClientArgs, ClientCommand, ConnectArgs, SecretArgs};
 pub use self::backup::{BackupArgs, SourceArgs};
 pub use self::bench::BenchArgs;
-pub use self::cluster::{
-    ImportArgs, MemberCommand, NodeCommand, PeerCommand, TicketCommand, UiArgs, UpgradeCommand,
-};
+pub use self::cluster::{MemberCommand, NodeCommand, PeerCommand, TicketCommand, UiArgs, UpgradeCommand};
 pub use self::context::ContextCommand;
+pub use self::import::{ExportArgs, ImportArgs};
+pub use self::jobs::{ElectArgs, LockArgs, RegisterArgs};
 pub use self::keys::{
-    DelArgs, ElectArgs, ExportArgs, GetArgs, HistoryArgs, LeaseCommand, LockArgs, OfflineArgs, PutArgs,
-    RangeArgs, StateArgs, TxnArgs, WatchArgs,
+    DelArgs, GetArgs, HistoryArgs, LeaseCommand, OfflineArgs, PutArgs, RangeArgs, StateArgs, TxnArgs,
+    WatchArgs,
 };
 pub use self::member_ref::MemberRef;
 pub use self::moment::Moment;
@@ -66,7 +67,7 @@ fn home_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(aspen_client::home::expand)
 }
 
-/// The flags that every command takes. Without a command, they start the shell.
+/// The flags that every command takes, as they were parsed. Without a command, they start the shell.
 #[derive(Clone, Debug, Parser)]
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
@@ -78,22 +79,6 @@ pub struct Globals {
     /// context]
     #[arg(long, global = true, env = environment::CONTEXT, value_name = "NAME", value_parser = context::name)]
     pub context: Option<String>,
-
-    /// What flags and variables have set, once a context has filled the other fields.
-    #[arg(skip)]
-    pub(crate) beside_context: Option<Box<Connection>>,
-
-    /// The flag, variable or command that has chosen the context.
-    #[arg(skip)]
-    pub(crate) context_chosen_by: &'static str,
-
-    /// The variables that are set, and that `--context` has overridden for this command or for its parent.
-    #[arg(skip)]
-    pub(crate) ignored_variables: Vec<&'static str>,
-
-    /// What applies to this command of the `lock`, `watch` or shell above it.
-    #[arg(skip)]
-    pub(crate) parent: Option<Box<crate::parent::Parent>>,
 
     /// Comma-separated client addresses of members (port 4600 if omitted), or `unix:///PATH`; if one fails,
     /// the next is tried. With a credential, an address without a scheme means https://, unless it is
@@ -126,10 +111,6 @@ pub struct Globals {
     /// ASPEN_PASSWORD, or a prompt]
     #[arg(long, global = true, value_name = "FILE", value_parser = home_path())]
     pub password_file: Option<PathBuf>,
-
-    /// The user's name and password, set once the password has been read.
-    #[arg(skip)]
-    pub(crate) login: Option<Login>,
 
     /// PEM file with the CA certificates for the https:// addresses in --addr [default: on a member with
     /// auto_tls, the cluster's CA; otherwise the local node's certificate for that node, and the system's CAs
@@ -243,8 +224,18 @@ pub enum Command {
     #[command(after_help = WATCH_HELP)]
     Watch(WatchArgs),
     /// Run a command while holding a lock; the command is stopped if the lock is lost
-    #[command(after_help = LOCK_HELP)]
+    #[command(after_help = jobs::LOCK_HELP)]
     Lock(LockArgs),
+    /// List the locks and elections with their holders
+    #[command(after_help = "Examples:\n  aspen locks\n  aspen locks --prefix jobs/")]
+    Locks {
+        /// Search only the keys with this prefix [default: all keys that you may read]
+        #[arg(long, value_name = "PREFIX")]
+        prefix: Option<OsString>,
+    },
+    /// Announce a program: keep a key while a command runs, or while a check passes
+    #[command(after_help = jobs::REGISTER_HELP)]
+    Register(RegisterArgs),
     /// Campaign in an election, print the leader key once elected, and stay leader until interrupted
     #[command(after_help = "Examples:\n  aspen elect scheduler berlin:8080")]
     Elect(ElectArgs),
@@ -259,11 +250,11 @@ pub enum Command {
     /// Show the cluster, who you are there, your permissions, and where each address and credential comes
     /// from
     Whoami,
-    /// Add, list and revoke clients, each with its own key or token and its own permissions, and rotate
-    /// tokens
+    /// Add, list, change and revoke clients, each with its own key or token and its own permissions, and
+    /// rotate tokens
     #[command(
         subcommand,
-        after_help = "Examples:\n  aspen client add app --prefix app/ --token --out app\n  aspen client revoke app"
+        after_help = "Examples:\n  aspen client add app --prefix app/ --token --out app\n  aspen client change app --add-read-prefix web/\n  aspen client revoke app"
     )]
     Client(ClientCommand),
     /// Print the certificate of the CA that auto_tls derives from the cluster secret; no node has to run
@@ -335,12 +326,12 @@ pub enum Command {
     /// Replace all keys with those of a backup, or put some keys back from a backup or the history
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
-    /// Print the keys of a prefix as JSON, for editing and for `aspen import --file FILE`
-    #[command(after_help = EXPORT_HELP)]
+    /// Write the keys of a prefix as files or as JSON, for git and for `aspen import`
+    #[command(after_help = import::EXPORT_HELP)]
     Export(ExportArgs),
-    /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until
-    /// interrupted; or import a file of `aspen export`
-    #[command(after_help = IMPORT_HELP)]
+    /// Apply a directory or a file of `aspen export`; or copy a running etcd, and mirror its changes until
+    /// interrupted
+    #[command(after_help = import::IMPORT_HELP)]
     Import(ImportArgs),
     /// Benchmark the nodes at --addr: measure throughput and latency
     #[command(after_help = BENCH_HELP)]
@@ -410,7 +401,9 @@ impl Command {
             | Self::Lease(LeaseCommand::Revoke { .. })
             | Self::Member(MemberCommand::Remove { .. } | MemberCommand::Replace { .. })
             | Self::Peer(PeerCommand::Remove { .. })
-            | Self::Client(ClientCommand::Revoke { .. } | ClientCommand::Rotate { .. })
+            | Self::Client(
+                ClientCommand::Revoke { .. } | ClientCommand::Rotate { .. } | ClientCommand::Change(_),
+            )
             | Self::User(UserCommand::Delete { .. })
             | Self::Role(RoleCommand::Delete { .. })
             | Self::Auth(AuthCommand::Disable) => true,
@@ -428,7 +421,7 @@ impl Command {
             Self::Node(command) => !matches!(command, NodeCommand::Show { .. }),
             Self::Peer(command) => !matches!(command, PeerCommand::List),
             Self::Ticket { command } => !matches!(command, Some(TicketCommand::List)),
-            Self::Client(command) => !matches!(command, ClientCommand::List),
+            Self::Client(command) => !matches!(command, ClientCommand::List | ClientCommand::Show { .. }),
             Self::User(command) => !matches!(command, UserCommand::List | UserCommand::Get { .. }),
             Self::Role(command) => !matches!(command, RoleCommand::List | RoleCommand::Get { .. }),
             Self::Auth(command) => !matches!(command, AuthCommand::Status),
@@ -475,39 +468,14 @@ If a node fails or loses its leader, the watch resumes where it stopped. Without
 an outage. A signal that ends the watch also goes to a running command and its descendants. They get SIGTERM 5 s
 later, and SIGKILL after 10 s. If aspen itself is killed, they get SIGTERM at once, and SIGKILL after 5 s.
 Processes that a finished command has left in the background keep running.
-Without --sync, a restore ends the watch with the error `compacted`. A recovery of the cluster ends any watch.
+Without --sync, a restore ends the watch with the error `compacted`. With --sync and a client token, it even goes on in a
+cluster that was rebuilt from a backup, unless you pass --cluster-id. A recovery of the cluster ends any watch.
 
 Examples:
   aspen watch --prefix config/
   aspen watch --prefix config/ --from 1200 --json
   aspen watch certificate -- systemctl reload nginx
   aspen watch --prefix config/ --sync -- ./render-config";
-
-const LOCK_HELP: &str = "\
-The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
-that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
-SIGTERM and then SIGKILL, both before the lease can expire. --timeout limits each request, and --wait the wait for
-the lock. Once aspen has reached the cluster, it waits through an outage, and queues again if it has lost its place.
-It exits with 3 if an address answers for a recovery of its cluster, and none for the cluster itself.
-
-Processes that the command leaves in the background, such as a daemon, keep running after a normal exit. To hold the
-lock for them, end the script with `wait`.
-
-Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, which are continued if they were
-stopped. Those that outlive the command by 5 s get SIGTERM. The lock is held until all of them have ended, so a job
-that ignores the signals keeps it. SIGUSR1 and SIGUSR2 go only to the command. After Ctrl-C, aspen dies by SIGINT.
-Ctrl-Z suspends the job too. The job can outlast its lock if aspen gets SIGSTOP, or may not signal one of its processes.
-
-If aspen itself is killed, the job gets SIGTERM, and SIGKILL before the lease can expire.
-
-The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,
-which a transaction can compare. Each later holder has a higher revision, so it also serves as a fencing token.
-An aspen in the job uses this command's context (ASPEN_PARENT_CONTEXT), and refuses another cluster. To choose one
-there, pass --context or --addr.
-
-Examples:
-  aspen lock backups -- /usr/local/bin/nightly-backup
-  aspen lock backups --wait 0 --holder berlin -- /usr/local/bin/nightly-backup";
 
 const BACKUP_HELP: &str = "\
 A backup contains keys, leases, roles, clients and users with their password hashes, but no history. It is verified
@@ -539,31 +507,6 @@ Examples:
   aspen restore monday.aspen --prefix config/
   aspen restore chain/ --deleted --at 1h --key /registry/namespaces/shop --match '/registry/*/shop/'
   aspen restore chain/ --at 1h --output earlier.aspen";
-
-const EXPORT_HELP: &str = r#"Keys with a lease are left out. A prefix, key or value that is not text is an object with base64:
-  {
-    "prefix": "config/",
-    "keys": [
-      {"key": "config/greeting", "value": "hello"},
-      {"key": "config/icon", "value": {"base64": "AP8="}}
-    ]
-  }
-
-Examples:
-  aspen export --prefix config/ > config.json
-  aspen import --file config.json --overwrite --dry-run --diff"#;
-
-const IMPORT_HELP: &str = "\
-For etcd, the cluster at --addr must be empty. It receives all keys in one step, then every later change. A new cluster
-continues the source's revisions, so applications can resume their watches. Users come without their passwords.
-To switch over, stop the applications, interrupt this command, and then start them against this cluster.
-
-Examples:
-  aspen import --file config.json --overwrite
-  aspen import --file config.json --dry-run --exit-code
-  aspen import http://old:2379
-  aspen import http://old:2379 --source-user root --source-password-file root.password
-  aspen import https://old:2379 --source-ca-cert ca.crt --source-cert client.crt --source-cert-key client.key";
 
 const BENCH_HELP: &str = "\
 The benchmark writes keys under --key-prefix and does not delete them. Each client has one request in flight.

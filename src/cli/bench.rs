@@ -16,7 +16,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::iroh::IrohTarget;
-use super::args::{BenchArgs, Globals};
+use super::args::BenchArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
@@ -28,12 +28,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &crate::target::Target,
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
     let token = client.log_in().await?;
-    let connector = AnyConnector { tcp: globals.connector()?, listener_check: globals.listener_check() };
-    let addresses = globals.addresses();
+    let connector = AnyConnector { tcp: target.connector()?, listener_check: target.listener_check() };
+    let addresses = target.addresses();
     let nodes = HttpNodes { addresses, connector, token, cluster_id: client.cluster_id() };
     if args.iroh.is_empty() {
         let plan = plan(&args);
@@ -42,7 +42,7 @@ pub(super) async fn run(
     }
     // Report the nodes' CPU time only if the user named the nodes with `--addr`. The default address may
     // belong to a node that this benchmark does not load.
-    let measured = (!globals.addr.is_empty()).then_some(&nodes);
+    let measured = (!target.addr.is_empty()).then_some(&nodes);
     let key_file = args.key_file.as_deref().expect("clap requires --key-file with --iroh");
     let target = IrohTarget::open(key_file, &args.iroh).await?;
     let plan = Plan { connections: args.iroh.len().min(args.clients), ..plan(&args) };

@@ -14,10 +14,10 @@ use aspen_client::tls::read_certificates;
 use aspen_client::{Address, BuildError, KvClient};
 use tempfile::NamedTempFile;
 
-use crate::args::Globals;
 use crate::error::CliError;
 use crate::hints::quoted;
 use crate::output::Terminal;
+use crate::target::Target;
 
 pub(super) const TOKEN_FILE: &str = "token";
 const CA_FILE: &str = "ca.pem";
@@ -37,7 +37,7 @@ impl ClientFiles {
     /// Collects all that the program needs except its token, and creates the directory.
     pub async fn prepare(
         client: &KvClient,
-        globals: &Globals,
+        target: &Target,
         name: &str,
         directory: &Path,
     ) -> Result<Self, CliError> {
@@ -46,7 +46,7 @@ impl ClientFiles {
             return Err(CliError::TokenExists { path: token });
         }
         let urls = client.client_urls().await?;
-        let ca = if has_tls(&urls) { trusted_ca(globals)? } else { None };
+        let ca = if has_tls(&urls) { trusted_ca(target)? } else { None };
         let directory = create_writable(directory)
             .map_err(|source| CliError::ClientDirectory { path: directory.to_owned(), source })?;
         Ok(Self { name: name.to_owned(), directory, urls, ca })
@@ -94,11 +94,11 @@ impl ClientFiles {
 }
 
 /// Writes the CA that this command trusts into a program's directory, if it has one and connects with TLS.
-pub(super) fn save_ca(terminal: &mut Terminal<'_>, globals: &Globals, directory: &Path) -> io::Result<()> {
+pub(super) fn save_ca(terminal: &mut Terminal<'_>, target: &Target, directory: &Path) -> io::Result<()> {
     // A lent command reaches its node without TLS, but the program that gets the files does not.
-    let needs_ca = globals.addresses().iter().any(Address::has_tls)
-        || crate::host::is_lending() && globals.trusted_secrets().is_some();
-    if needs_ca && let Some(ca) = trusted_ca(globals).map_err(io::Error::other)? {
+    let needs_ca = target.addresses().iter().any(Address::has_tls)
+        || crate::host::is_lending() && target.trusted_secrets().is_some();
+    if needs_ca && let Some(ca) = trusted_ca(target).map_err(io::Error::other)? {
         write_ca(terminal, directory, &ca)?;
     }
     Ok(())
@@ -156,11 +156,11 @@ fn create_writable(directory: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns the certificates of the derived CA or of `--ca-cert`, in PEM format.
-pub(super) fn trusted_ca(globals: &Globals) -> Result<Option<String>, BuildError> {
-    if let Some(secrets) = globals.trusted_secrets() {
+pub(super) fn trusted_ca(target: &Target) -> Result<Option<String>, BuildError> {
+    if let Some(secrets) = target.trusted_secrets() {
         return Ok(Some(secrets.ca_pem()));
     }
-    let Some(path) = &globals.ca_cert else { return Ok(None) };
+    let Some(path) = &target.ca_cert else { return Ok(None) };
     // The file is not copied, because it may hold a private key too.
     let mut pem = String::new();
     for certificate in read_certificates(path)? {

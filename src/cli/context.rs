@@ -1,12 +1,12 @@
-//! `aspen context`, which changes the user's file of contexts. It contacts no node.
+//! `aspen context`, which changes the user's file of contexts. It contacts no node. [`stale`] finds out when
+//! a context needs such a change.
 //!
 //! # Invariants
 //!
 //! The file is replaced in one step, so readers need no lock. Writers hold a lock from reading to replacing,
 //! so none loses another's change.
 
-mod inheritance;
-mod selection;
+pub(super) mod stale;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -23,12 +23,13 @@ use aspen_client::{Address, BuildError, ContextError, home};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use crate::args::{ContextCommand, Globals};
+use crate::args::ContextCommand;
 use crate::error::context::ContextCommandError;
 use crate::error::password::PasswordError;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 use crate::parent::{PARENT_CONTEXT, Parent};
+use crate::target::Target;
 
 /// Longest wait for other commands that change the file. Each of them needs two syncs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,15 +53,19 @@ enum Listed<'a> {
 
 pub(super) async fn run(
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
     command: ContextCommand,
 ) -> Result<Exit, CliError> {
     match command {
         ContextCommand::Add { name, replace } => {
-            let context = checked(globals.typed_connection())?;
+            let context = checked(target.typed().clone())?;
             let is_current = change(|saved| {
+                let dropped = saved.get(&name).ok().and_then(|old| dropped_flag(&old, &context));
                 if saved.insert(&name, &context) && !replace {
-                    return Err(ContextCommandError::Exists { name: name.clone() });
+                    return Err(ContextCommandError::Exists { name: name.clone() }.into());
+                }
+                if let Some(flag) = dropped {
+                    return Err(ContextCommandError::WouldDrop { name: name.clone(), flag }.into());
                 }
                 Ok(saved.current.as_ref() == Some(&name))
             })
@@ -69,6 +74,20 @@ pub(super) async fn run(
             if !is_current && terminal.is_interactive {
                 terminal.note(&format!("to make it the default, run `aspen context use {name}`"));
             }
+        }
+        ContextCommand::Change { name } => {
+            let flags = target.typed();
+            if *flags == Connection::default() {
+                return Err(ContextCommandError::NoChange.into());
+            }
+            change(|saved| {
+                // This gives each address the scheme with which commands use it.
+                let old = Connection::default().over(&name, saved.get(&name)?)?;
+                saved.insert(&name, &checked(flags.clone().replacing(old))?);
+                Ok(())
+            })
+            .await?;
+            terminal.result(&json!({ "changed": name }), &format!("context {name} is changed"))?;
         }
         ContextCommand::Use { name } => {
             let current = Some(name).filter(|name| name != NONE);
@@ -98,6 +117,17 @@ pub(super) async fn run(
         }
     }
     Ok(Exit::Done)
+}
+
+/// Returns the flag of a CA or a login that `old` has, and for which `new` has nothing in its place.
+fn dropped_flag(old: &Connection, new: &Connection) -> Option<&'static str> {
+    let login = [
+        (old.token_file.is_some(), "--token-file"),
+        (old.user.is_some(), "--user"),
+        (old.cert.is_some(), "--cert"),
+    ];
+    let ca = (old.ca_cert.is_some() && new.ca_cert.is_none()).then_some("--ca-cert");
+    login.into_iter().find(|(has, _)| *has && !new.has_credential()).map(|(_, flag)| flag).or(ca)
 }
 
 /// Checks that later commands can use these settings, and makes their paths absolute.
@@ -180,9 +210,7 @@ fn warn_of_variables(terminal: &mut Terminal<'_>) {
 }
 
 /// Applies `edit` to the saved contexts, and saves them unless it fails.
-async fn change<T>(
-    edit: impl FnOnce(&mut Contexts) -> Result<T, ContextCommandError>,
-) -> Result<T, ContextCommandError> {
+async fn change<T>(edit: impl FnOnce(&mut Contexts) -> Result<T, CliError>) -> Result<T, CliError> {
     let path = Environment::of_process().contexts_file().ok_or(ContextCommandError::NoHome)?;
     let unwritable = |source| ContextCommandError::Unwritable { path: path.clone(), source };
     let _lock = lock(&path).await.map_err(unwritable)?;

@@ -7,6 +7,8 @@ pub(crate) mod danger;
 pub(crate) mod edit;
 mod exit;
 mod explain;
+pub(crate) mod import;
+pub(crate) mod lock;
 pub(crate) mod password;
 pub(crate) mod rotate;
 pub(crate) mod undo;
@@ -78,8 +80,8 @@ pub(super) enum CliError {
     TokenUnsaved { name: String, path: PathBuf, source: io::Error },
     #[error("the key {key} already exists; nothing was changed")]
     KeyExists { key: String },
-    #[error("the lock '{name}' is held by {holder}; the command was not run")]
-    LockHeld { name: String, holder: String, action: &'static str },
+    #[error(transparent)]
+    Lock(#[from] lock::LockError),
     /// A key or a value violates a limit, such as its maximum size.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -99,6 +101,8 @@ pub(super) enum CliError {
     Txn(ParseError),
     #[error("invalid transaction: {0}")]
     TxnAsText(ParseError),
+    #[error("the cluster has no client {name}")]
+    UnknownClient { name: String },
     #[error("no member has {wanted}; the queried node knows these members: {members}")]
     UnknownMember { wanted: String, members: String },
     #[error("several members have {wanted}: {members}")]
@@ -152,8 +156,8 @@ pub(super) enum CliError {
     NoPeriod { action: &'static str, source: Box<CliError> },
     #[error("the chain in {} is of another cluster, or of this one before a recovery; nothing was changed", path.display())]
     ForeignChain { path: PathBuf },
-    #[error("the cluster differs from the file in {}", key_count(*count))]
-    Drift { count: u64 },
+    #[error(transparent)]
+    Import(#[from] import::ImportError),
     #[error("the {command} stopped after {done} of {planned} changes: {source}")]
     PartlyRestored {
         command: &'static str,

@@ -27,6 +27,8 @@ Key commands:
 
 Coordination commands:
   lock        Run a command while holding a lock
+  locks       List the locks and their holders
+  register    Keep a key while a program runs or passes a check
   elect       Campaign in an election, and stay leader until interrupted
   lease       Grant, renew, show and revoke leases
 
@@ -36,8 +38,8 @@ History and backup commands:
   compact     Discard the history before a revision
   backup      Save, verify or list backups
   restore     Bring back keys from a backup or the history
-  export      Print the keys of a prefix as JSON
-  import      Copy a running etcd, or import an exported file
+  export      Write the keys of a prefix as files or as JSON
+  import      Apply exported files, or copy a running etcd
 
 Monitoring commands:
   status      Show the status of the cluster and its nodes
@@ -51,7 +53,7 @@ Monitoring commands:
 Access commands:
   context     Save how to reach a cluster, and switch between clusters
   whoami      Show the cluster, your permissions, and your credentials' sources
-  client      Add, list and revoke clients, and rotate their tokens
+  client      Add, change and revoke clients, and rotate their tokens
   user        Manage users, with their passwords and roles
   role        Manage roles and their permissions
   auth        Show, enable or disable the authentication of users

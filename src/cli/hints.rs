@@ -12,7 +12,8 @@ use aspen_store::suggest;
 use clap::Parser;
 use clap::error::ErrorKind;
 
-use super::args::{Cli, Globals};
+use super::args::Cli;
+use super::target::Target;
 use crate::host;
 
 /// Commands that are suggested without the user's connection flags, such as `--addr`, because each is meant
@@ -80,12 +81,9 @@ pub(super) fn looks_like_flag(word: &OsStr) -> bool {
 pub(super) struct Reach(Vec<(&'static str, OsString)>);
 
 impl Reach {
-    pub(super) fn of(globals: &Globals) -> Self {
-        let context = globals
-            .context
-            .as_ref()
-            .filter(|_| globals.context_name().is_some() || globals.typed.has("context"));
-        let given = globals.given();
+    pub(super) fn of(target: &Target) -> Self {
+        let context = target.typed_context.as_deref().or(target.context_name());
+        let given = target.given();
         let secret_file =
             |path: PathBuf| if may_be_secret(&path) { "FILE".into() } else { path.into_os_string() };
         let addresses: Vec<_> = given.addr.iter().map(ToString::to_string).collect();
@@ -199,11 +197,17 @@ pub(super) fn quoted(word: impl AsRef<OsStr>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::Globals;
+    use crate::target::Certificates;
+
+    fn reach_of(words: &[&str]) -> Reach {
+        Reach::of(&Target::resolve(&Globals::try_parse_from(words).unwrap(), Certificates::ForCluster).0)
+    }
 
     #[test]
     fn commands_that_ask_the_same_cluster_get_the_flags_that_reached_it() {
         let words = ["aspen", "--addr", "10.0.0.1:1,10.0.0.2:2", "--token-file", "/my files/token"];
-        let reach = Reach::of(&Globals::try_parse_from(words).unwrap());
+        let reach = reach_of(&words);
         let flags = "--addr http://10.0.0.1:1,http://10.0.0.2:2 --token-file '/my files/token'";
         for (advice, completed) in [
             ("see `aspen status`, or not", format!("see `aspen {flags} status`, or not")),
@@ -232,8 +236,7 @@ mod tests {
 
     #[test]
     fn a_command_for_another_member_keeps_only_the_context() {
-        let reach =
-            Reach::of(&Globals::try_parse_from(["aspen", "--context", "b", "--user", "ann"]).unwrap());
+        let reach = reach_of(&["aspen", "--context", "b", "--user", "ann"]);
         assert_eq!(
             reach.complete("`aspen member remove 3`, `aspen status`, `aspen context list`"),
             "`aspen --context b member remove 3`, `aspen --context b --user ann status`, `aspen context list`"
@@ -243,13 +246,13 @@ mod tests {
     #[test]
     fn a_command_names_no_credential_of_a_systemd_unit() {
         let words = ["aspen", "--token-file", "/run/credentials/aspen-backup.service/http-token"];
-        let reach = Reach::of(&Globals::try_parse_from(words).unwrap());
+        let reach = reach_of(&words);
         assert_eq!(reach.complete("`aspen status`"), "`aspen status`");
     }
 
     #[test]
     fn a_command_for_the_local_node_gets_no_address() {
-        let reach = Reach::of(&Globals::try_parse_from(["aspen", "--ca-cert", "ca.pem"]).unwrap());
+        let reach = reach_of(&["aspen", "--ca-cert", "ca.pem"]);
         let completed = reach.complete("`aspen --addr https://127.0.0.1:1 --cluster-id 7 status`");
         assert_eq!(completed, "`aspen --ca-cert ca.pem --cluster-id 7 status`");
     }

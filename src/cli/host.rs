@@ -37,6 +37,8 @@ const REPLACED: [(&str, &str); 10] = [
 pub struct HostNode {
     /// The node's private socket.
     pub socket: Address,
+    /// The socket on which the node says what it waits for, until it opens `socket`.
+    pub waiting_socket: PathBuf,
     /// The setting of this name.
     pub http_token_file: Option<PathBuf>,
     /// The setting of this name.

@@ -34,18 +34,19 @@ use aspen_client::KvClient;
 use aspen_model::{BackupCatalog, BackupLease, ClusterId, RestoreId, RestoreStep, Revision, key_count};
 use aspen_store::copies::backup::{BackupRow, ChunkSteps};
 
-use self::follow::{Follower, Target};
+use self::follow::Follower;
 use self::leases::{Leases, TTL_MIN_S};
 use self::pages::Pages;
 use self::progress::Progress;
 use self::source::SourceStore;
 use self::users::Users;
-use super::args::{Globals, ImportArgs, RestoreUsers};
+use super::args::{ImportArgs, RestoreUsers};
 use super::catalog::{self, Support};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use super::restore::is_open;
 use super::signals::Interrupts;
+use super::target::Target;
 
 const PLAIN: &str = "warning: revisions, versions and the order of locks and elections change, and users, roles and leases without keys are not copied. Restart every program that uses the keys";
 
@@ -55,13 +56,13 @@ const SOURCE_HAS_LATER_WRITES: &str = "warning: the source has taken writes sinc
 
 pub(super) async fn import(
     client: &KvClient,
-    globals: &Globals,
+    target: &Target,
     terminal: &mut Terminal<'_>,
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
     let terminal = RefCell::new(terminal);
     let print = |text: &str| terminal.borrow_mut().note(text);
-    let source = SourceStore::new(&args, globals, Progress::new(&print))?;
+    let source = SourceStore::new(&args, target, Progress::new(&print))?;
     ensure_empty(client, &source).await?;
     let support = if args.plain { Support::Lacking } else { ensure_restorable(client).await? };
     if args.users.is_none() && source.is_auth_enabled().await && is_open(client).await {
@@ -162,7 +163,7 @@ async fn restore<'c>(
         source.progress.note(RENUMBERED);
     }
     ttls_s.into_iter().for_each(|(lease, ttl_s)| leases.adopt(lease, ttl_s));
-    let target = Target::Mirror { id, steps: 0, revisions_kept: report.revisions_kept };
+    let target = follow::Target::Mirror { id, steps: 0, revisions_kept: report.revisions_kept };
     Ok(Follower::new(source, client, leases, target, revision))
 }
 
@@ -245,7 +246,7 @@ async fn copy_plainly<'c>(
 ) -> Result<Follower<'c>, CliError> {
     let revision = source.revision().await?;
     let mut follower =
-        Follower::new(source, client, leases, Target::Plain(plain::Writer::default()), revision);
+        Follower::new(source, client, leases, follow::Target::Plain(plain::Writer::default()), revision);
     let mut pages = Pages::new(source, revision, "import");
     while let Some(page) = pages.next().await? {
         follower.put(page).await?;

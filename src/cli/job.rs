@@ -1,4 +1,5 @@
-//! A job: a command that `aspen lock` or `aspen watch` runs, together with the processes that it starts.
+//! A job: a command that `aspen lock`, `aspen watch` or `aspen register` runs, together with the processes
+//! that it starts.
 //!
 //! The job's processes are found in `/proc`, by their parents or by an environment variable that they
 //! inherit. They are not put into a separate process group, because they would then lose the terminal.
@@ -124,7 +125,7 @@ impl Job {
         if [Signal::USR1, Signal::USR2].contains(&signal) {
             // SIGUSR1 and SIGUSR2 go only to the command itself, which alone knows what they mean. They would
             // kill most of its descendants.
-            return self.child.id().map_or(Ok(()), |id| kill(id.cast_signed(), signal));
+            return self.signal_command(signal);
         }
         let uptime = system::uptime();
         let cleanup_until = Instant::now() + STOP_TIMEOUT;
@@ -154,6 +155,21 @@ impl Job {
             kill(process.id, Signal::CONT).ok();
         }
         Ok(())
+    }
+
+    /// Passes a signal at which daemons reload to the command alone, unless the command has got it too.
+    pub(super) async fn forward_reload(&mut self, signal: Signal) -> Result<(), Denied> {
+        // Asking the witness also replaces it. If SIGHUP has killed it, it would otherwise vouch for a later
+        // SIGTERM.
+        if signal == Signal::HUP && self.witness.has_got_signal().await {
+            return Ok(());
+        }
+        self.signal_command(signal)
+    }
+
+    /// Sends a signal to the command alone.
+    fn signal_command(&self, signal: Signal) -> Result<(), Denied> {
+        self.child.id().map_or(Ok(()), |id| kill(id.cast_signed(), signal))
     }
 
     /// Sends a signal to the command and to its descendants.

@@ -4,13 +4,24 @@ use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::code;
-use aspen_model::json::Encoding;
+use aspen_model::duration::human_ms;
+use aspen_model::json::{Encoding, LeaseLeftForm};
 use data_encoding::BASE64;
+use futures::{StreamExt, stream};
 
 use super::args::LeaseCommand;
 use super::error::{CliError, Exit};
 use super::outage::Outage;
-use super::output::{Encoded, Leased, Terminal, readable};
+use super::output::{Encoded, Leased, Terminal, cell, readable};
+
+/// The leases in one table. It takes a fraction of a second to read them.
+const PAGE_MAX_COUNT: usize = 1_000;
+
+/// The number of leases that are read at once.
+const PARALLEL_MAX_COUNT: usize = 16;
+
+/// More keys would not fit into a line. `aspen lease show` prints all.
+const SHOWN_KEYS_MAX_COUNT: usize = 3;
 
 pub(super) async fn lease(
     client: &KvClient,
@@ -35,6 +46,9 @@ pub(super) async fn lease(
                 }
             }
         }
+        LeaseCommand::List if terminal.is_interactive && !terminal.is_json() => {
+            list(client, terminal).await?;
+        }
         LeaseCommand::List => {
             let leases = client.leases().await?;
             terminal.json_or(&leases, |terminal| {
@@ -49,6 +63,37 @@ pub(super) async fn lease(
         }
     }
     Ok(Exit::Done)
+}
+
+/// Prints each lease with its times and its keys. Each takes a request, so the table is printed in pages.
+async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+    for page in client.leases().await?.chunks(PAGE_MAX_COUNT) {
+        let mut leases = stream::iter(page).map(|id| client.lease(*id)).buffered(PARALLEL_MAX_COUNT);
+        let mut rows = Vec::new();
+        while let Some(lease) = leases.next().await {
+            match lease {
+                Err(error) if error.code() == code::LEASE_NOT_FOUND => {}
+                lease => rows.push(row_of(&lease?)),
+            }
+        }
+        terminal.table(&["ID", "LEFT", "TTL", "KEYS"], rows)?;
+        terminal.flush()?;
+    }
+    Ok(())
+}
+
+fn row_of(LeaseLeftForm { lease, ttl_s, left_s, keys, .. }: &LeaseLeftForm) -> Vec<String> {
+    let shown = keys
+        .iter()
+        .take(SHOWN_KEYS_MAX_COUNT)
+        .map(|key| cell(&BASE64.decode(key.as_bytes()).unwrap_or_default()));
+    let more = keys
+        .len()
+        .checked_sub(SHOWN_KEYS_MAX_COUNT)
+        .filter(|more| *more > 0)
+        .map(|more| format!("and {more} more"));
+    let [left, ttl] = [left_s, ttl_s].map(|seconds| human_ms(seconds.saturating_mul(1_000)));
+    vec![format!("{lease:x}"), left, ttl, Vec::from_iter(shown.chain(more)).join(", ")]
 }
 
 async fn keep_alive(

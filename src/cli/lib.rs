@@ -46,13 +46,14 @@ mod peers;
 mod private_output;
 mod process;
 mod read;
+mod rebuilt;
+mod register;
 mod restore;
 mod rotate;
 mod secrets;
 mod shell;
 mod short_help;
 mod signals;
-mod sources;
 mod stored;
 mod system;
 mod target;
@@ -77,16 +78,17 @@ pub use process::on_terminal;
 pub use shell::Shell;
 pub use usage::{parse, parse_with_hints};
 
-use std::io::{self, IsTerminal};
 use std::pin::Pin;
 
 use self::error::CliError;
 use self::hints::Reach;
 use self::outage::Outage;
 use self::outcome::{OnClosedPipe, Stdout, Writing};
+use self::rebuilt::Successor;
+use self::target::{Certificates, Target};
 use aspen_client::environment::DEFAULT_ADDR;
 use aspen_client::token::HttpToken;
-use aspen_client::{Address, KnownClusters, KvClient, Login};
+use aspen_client::{KnownClusters, KvClient, Login};
 use aspen_model::code;
 use clap::CommandFactory;
 
@@ -113,47 +115,43 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
     if matches!(cli.command, Command::WaitReady { .. }) {
         wait_ready::prefer_local_node(&mut cli.globals);
     }
-    let selected = match &cli.command {
-        Command::Context(_) => Ok(()),
-        Command::Import(args) if args.old.is_some() => cli.globals.apply_context_beside_source(),
-        // A command that contacts no node needs the context only for the commands that it suggests.
-        command => cli
-            .globals
-            .apply_context()
-            .or_else(|error| if command.uses_addresses() { Err(error) } else { Ok(()) }),
+    let certificates = match &cli.command {
+        Command::Import(args) if args.old.is_some() => Certificates::MaybeForSource,
+        _ => Certificates::ForCluster,
     };
-    let reach = Reach::of(&cli.globals);
+    let (mut target, resolved) = Target::resolve(&cli.globals, certificates);
+    let uses_addresses = cli.command.uses_addresses();
+    let reach = Reach::of(&target);
     if json {
         terminal.colours = Colours::OF_JSON;
     }
-    let unselected = selected.err().map(|error| CliError::from(error).explain_sources(&cli.globals));
+    // A command that contacts no node needs the context only for the commands that it suggests.
+    let unselected =
+        resolved.err().filter(|_| uses_addresses).map(|error| CliError::from(error).explain_sources(&target));
     if let Some(error) = unselected.or(danger.map(CliError::from)) {
         terminal.print_error(&error, &reach);
         return error.exit();
     }
-    if let Some(note) = sources::note_for(&cli) {
+    if let Some(note) = target::sources::note_for(&cli, &target) {
         terminal.note(&note);
     }
     // With `--json`, an error must not be preceded by a second JSON document with these warnings. So they are
     // held back, and printed to the standard error only if the command ends without an error.
-    let ignored_user = password::ignored_user_warning(&cli.globals).filter(|_| cli.command.logs_in());
-    let ignored_destination =
-        cli.globals.ignored_destination_warning().filter(|_| cli.command.uses_addresses());
+    let ignored_user = password::ignored_user_warning(&target).filter(|_| cli.command.logs_in());
+    let ignored_destination = target.ignored_destination_warning().filter(|_| uses_addresses);
     let warnings: Vec<_> = ignored_user.into_iter().chain(ignored_destination.as_deref()).collect();
     if !json {
         warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
     }
     // Remember which token file is used, to explain an error later. With `--user`, the file is ignored and
     // its token is not sent.
-    let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
-    let client = client_for(&mut cli, known.clone(), &mut terminal).await;
-    let globals = cli.globals.clone();
-    let uses_addresses = cli.command.uses_addresses();
+    let token_file = target.token_file.clone().filter(|_| target.user.is_none());
+    let client = client_for(&cli.command, &mut target, known.clone(), &mut terminal).await;
     let (result, caught) = match client {
         Ok(client) => {
             let writing = Writing::of(&cli.command);
             let command = Box::pin(async {
-                let exit = dispatch(cli, &client, known.as_ref(), &mut terminal).await?;
+                let exit = dispatch(cli.command, &target, &client, known.as_ref(), &mut terminal).await?;
                 terminal.flush().map(|()| exit)
             });
             writing.supervise(&client, command).await
@@ -174,8 +172,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
         let error = error
             .explain_rotation(token_file.as_deref())
             .explain_ticket(token_file)
-            .explain_local_node(&globals);
-        let error = if uses_addresses { error.explain_sources(&globals) } else { error };
+            .explain_local_node(&target);
+        let error = if uses_addresses { error.explain_sources(&target) } else { error };
         terminal.print_error(&error, &reach);
         // After Ctrl-C, a shell aborts its script only if the command has died by that signal.
         if let Some(caught) = caught.filter(|caught| caught.is_from_keyboard) {
@@ -187,28 +185,29 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Termi
 
 /// Builds the client that the command will use, and logs it in if a user was named.
 async fn client_for(
-    cli: &mut Cli,
+    command: &Command,
+    target: &mut Target,
     known: Option<KnownClusters>,
     terminal: &mut Terminal<'_>,
 ) -> Result<KvClient, CliError> {
-    let Cli { globals, command, .. } = cli;
     // A command that contacts no node never uses its client, so no file of a connection may stop it. It may
     // be about to write that file, as in `aspen ca > ca.pem`.
     if !command.uses_addresses() {
         return Ok(KvClient::builder().address(DEFAULT_ADDR.into()).build()?);
     }
     if command.logs_in() {
-        globals.login = password::of_user(globals)?.map(|(user, password)| Login::new(user, password));
+        target.login = password::of_user(target)?.map(|(user, password)| Login::new(user, password));
     }
     if let Command::Put(args) = command {
-        password::refuse_shared_pipe(globals, args)?;
+        password::refuse_shared_pipe(target, args)?;
     }
-    let token = token_of(globals)?;
-    if !globals.json && token.as_ref().is_some_and(HttpToken::is_quoted) {
+    let token = target.token()?;
+    if !terminal.is_json() && token.as_ref().is_some_and(HttpToken::is_quoted) {
         terminal.note("the token in the token file is in quotes, which are sent as part of it");
     }
-    let mut client = client_with(globals, token, known.clone())?;
-    if globals.login.is_none() {
+    let mut client = target.client_with(token, known.clone())?;
+    // `aspen register` must start its command during an outage too, so it logs in with its first request.
+    if target.login.is_none() || matches!(command, Command::Register(_)) {
         return Ok(client);
     }
     let is_diagnostic = matches!(command, Command::Status | Command::Doctor);
@@ -218,94 +217,56 @@ async fn client_for(
         // The login can fail for lack of a quorum even if authentication is disabled, because a node needs a
         // quorum to confirm that it is disabled. In that case, run `status` and `doctor` without logging in.
         Err(error) if is_diagnostic && matches!(error.code(), code::NO_QUORUM | code::TIMEOUT) => {
-            globals.login = None;
-            client = client_with(globals, None, known)?;
+            target.login = None;
+            client = target.client_with(None, known)?;
             "warning: the cluster cannot check the login now, so the command runs without it"
         }
         Err(error) => return Err(error.into()),
     };
-    if !globals.json {
+    if !terminal.is_json() {
         terminal.note(warning);
     }
     Ok(client)
 }
 
-fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
-    match &globals.token_file {
-        _ if globals.login.is_some() => Ok(None),
-        Some(path) => Ok(Some(HttpToken::read(path)?)),
-        None => Ok(globals.node_token()),
-    }
-}
-
-fn client_of(globals: &Globals, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
-    client_with(globals, token_of(globals)?, known)
-}
-
-fn client_with(
-    globals: &Globals,
-    token: Option<HttpToken>,
-    known: Option<KnownClusters>,
-) -> Result<KvClient, CliError> {
-    let mut addresses = globals.addresses();
-    // A token that the user did not give, such as the local node's, changes no address.
-    if !globals.has_credential() {
-        addresses.iter_mut().for_each(Address::keep_scheme);
-    }
-    let mut builder = KvClient::builder().addresses(addresses).connector(globals.connector()?);
-    if globals.context_name().is_some() {
-        builder = builder.only_given_addresses();
-    }
-    // A hint to the leader would lead away from the local node, which forwards the request anyway.
-    if let Some(check) = globals.listener_check() {
-        builder = builder.listener_check(check).only_given_addresses();
-    }
-    if let Some(known) = known {
-        builder = builder.known_clusters(known);
-    }
-    if let Some(cluster_id) = globals.parents_cluster().or(globals.cluster_id) {
-        builder = builder.cluster_id(cluster_id);
-    }
-    if let Some(token) = token {
-        builder = builder.token(token);
-    }
-    if let Some(login) = &globals.login {
-        builder = builder.login(login.clone());
-    }
-    // Without `--timeout`, the client fails early if it finds no node or no quorum.
-    builder = match globals.timeout {
-        Some(timeout) => builder.timeout(timeout),
-        None if io::stderr().is_terminal() => builder.impatient(),
-        None => builder.impatient_without_quorum(),
-    };
-    Ok(builder.build()?)
+fn client_of(target: &Target, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
+    Ok(target.client_with(target.token()?, known)?)
 }
 
 async fn dispatch(
-    cli: Cli,
+    command: Command,
+    target: &Target,
     client: &KvClient,
     known: Option<&KnownClusters>,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let Cli { globals, command, .. } = cli;
-    let outage = Outage::new(globals.timeout);
-    let addresses = globals.addresses();
-    let reach = Reach::of(&globals);
-    if !globals.json
+    let outage = Outage::new(target.timeout);
+    let addresses = target.addresses();
+    let reach = Reach::of(target);
+    let successor = Successor { target, known };
+    if !terminal.is_json()
         && let Command::Backup(args) = &command
     {
         backup::warn_of_exposed_secrets(terminal, &args.file, &args.source);
     }
     match command {
-        Command::Status => cluster::status(client, terminal, &reach).await,
-        Command::Doctor => doctor::run(client, terminal, &reach).await,
+        Command::Status | Command::Doctor => {
+            let exit = match command {
+                Command::Status => cluster::status(client, terminal, &reach).await?,
+                _ => doctor::run(client, terminal, &reach).await?,
+            };
+            if exit != Exit::Unavailable {
+                Box::pin(context::stale::warn(client, terminal, target)).await;
+            }
+            Ok(exit)
+        }
         Command::Top(args) => top::run(client, terminal, args).await,
         Command::Du(args) => du::run(client, terminal, args).await,
         Command::WaitReady { within, socket } => {
-            wait_ready::run(client, terminal, &globals, within, socket).await
+            wait_ready::run(client, terminal, target, within, socket).await
         }
         Command::Upgrade { command } => upgrade::run(client, terminal, command).await,
-        Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
+        Command::Ui(args) => ui::run(client, terminal, target, args).await,
         Command::Get(args) => read::get(client, terminal, args).await,
         Command::Put(args) => kv::put(client, terminal, args).await,
         Command::Edit { key } => Box::pin(edit::run(client, terminal, key)).await,
@@ -316,17 +277,21 @@ async fn dispatch(
         Command::Txn(args) => kv::txn(client, terminal, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, revision).await,
         Command::Watch(args) => {
-            Box::pin(watch::watch(client, terminal, outage, globals.as_parent("watch"), args)).await
+            Box::pin(watch::watch(client, terminal, outage, target.as_parent("watch"), successor, args)).await
         }
-        Command::Lock(args) => Box::pin(lock::lock(client, terminal, globals.as_parent("lock"), args)).await,
+        Command::Lock(args) => Box::pin(lock::lock(client, terminal, target.as_parent("lock"), args)).await,
+        Command::Locks { prefix } => Box::pin(lock::list::run(client, terminal, prefix)).await,
+        Command::Register(args) => {
+            Box::pin(register::run(client, terminal, target.as_parent("register"), successor, args)).await
+        }
         Command::Elect(args) => lock::elect(client, terminal, args).await,
         Command::Lease(command) => lease::lease(client, terminal, outage, command).await,
-        Command::Connect(args) => Box::pin(connect::run(terminal, globals.timeout, args)).await,
-        Command::Context(command) => Box::pin(context::run(terminal, &globals, command)).await,
-        Command::Whoami => Box::pin(whoami::run(client, terminal, &globals)).await,
-        Command::Client(command) => access::client(client, terminal, &globals, command).await,
-        Command::Ca(args) => secrets::print_ca(terminal, &globals, &args),
-        Command::Token(args) => secrets::print_token(terminal, &globals, &args),
+        Command::Connect(args) => Box::pin(connect::run(terminal, target.timeout, args)).await,
+        Command::Context(command) => Box::pin(context::run(terminal, target, command)).await,
+        Command::Whoami => Box::pin(whoami::run(client, terminal, target)).await,
+        Command::Client(command) => access::client(client, terminal, target, command).await,
+        Command::Ca(args) => secrets::print_ca(terminal, target, &args),
+        Command::Token(args) => secrets::print_token(terminal, target, &args),
         Command::User(command) => Box::pin(users::user(client, terminal, command)).await,
         Command::Role(command) => Box::pin(users::role(client, terminal, command)).await,
         Command::Auth(command) => Box::pin(users::auth(client, terminal, command)).await,
@@ -336,7 +301,7 @@ async fn dispatch(
         Command::Node(command) => nodes::node(client, terminal, command).await,
         Command::Peer(command) => peers::peer(client, terminal, command).await,
         Command::Init { force } => match &addresses[..] {
-            _ if globals.cluster_id.is_some() => Err(CliError::NewIdToInit),
+            _ if target.cluster_id.is_some() => Err(CliError::NewIdToInit),
             [address] => {
                 if !force {
                     cluster::refuse_second_cluster(client, address).await.map_err(CliError::explain_init)?;
@@ -352,11 +317,11 @@ async fn dispatch(
         Command::Backup(args) => Box::pin(backup::run(client, terminal, args)).await,
         Command::Undo(args) => Box::pin(undo::run(client, terminal, &reach, args)).await,
         Command::Restore(args) => restore::run(client, terminal, &reach, args).await,
-        Command::Import(args) => match &args.file {
-            Some(path) => Box::pin(restore::import(client, terminal, &reach, path, &args)).await,
-            None => Box::pin(import::import(client, &globals, terminal, args)).await,
-        },
-        Command::Bench(args) => Box::pin(bench::run(client, terminal, &globals, args)).await,
+        Command::Import(args) if args.old.is_some() => {
+            Box::pin(import::import(client, target, terminal, args)).await
+        }
+        Command::Import(args) => Box::pin(restore::import(client, terminal, &reach, &args)).await,
+        Command::Bench(args) => Box::pin(bench::run(client, terminal, target, args)).await,
     }
 }
 

@@ -1,6 +1,9 @@
 //! `aspen lock` and `aspen elect`. Both wait in a queue for a named lock or leadership, which only one client
 //! can hold at a time.
 
+mod last_start;
+pub(crate) mod list;
+
 use std::ffi::OsStr;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::ffi::OsStrExt;
@@ -15,7 +18,10 @@ use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::last_start::LastStart;
+use self::list::is_ordinary;
 use super::args::{ElectArgs, LockArgs};
+use super::error::lock::LockError;
 use super::error::{CliError, Exit};
 use super::job::{Job, POLL_INTERVAL, STOP_TIMEOUT};
 use super::kv::bytes;
@@ -41,13 +47,6 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// as an editor needs this time to restore the terminal, after which it sends the suspend signal again.
 const SUSPEND_DELAY: Duration = Duration::from_millis(100);
 
-/// The advice if another client holds the lock.
-const HELD_ACTION: &str = "try again later, or with a longer --wait";
-
-/// The advice if a lock is blocked by an ordinary data key under the lock's name, and not by another client
-/// that holds the lock.
-const ORDINARY_KEY_ACTION: &str = "choose a name with no other keys under it: any older key blocks a lock";
-
 /// `aspen lock`: acquires the lock, runs the user's command while holding it, and then releases it.
 pub(super) async fn lock(
     client: &KvClient,
@@ -59,7 +58,16 @@ pub(super) async fn lock(
         return Err(CliError::JobNeedsLinux);
     }
     let mut signals = Signals::catch()?;
-    let ended = run_locked(client, terminal, &mut signals, parent, args).await;
+    let ended = match run_locked(client, terminal, &mut signals, parent, args).await {
+        // `--conflict-exit-code 0` says that this is no failure, and cron would mail any message.
+        Err(conflict) if conflict.exit() == Exit::Done => {
+            if terminal.is_interactive {
+                terminal.note(&conflict.to_string());
+            }
+            Ok(Exit::Done)
+        }
+        ended => ended,
+    };
     let Some(ctrl_c) = signals.ctrl_c else { return ended };
     if let Err(error) = ended {
         terminal.note(&error.to_string());
@@ -82,7 +90,16 @@ async fn run_locked(
         value: bytes(args.holder.unwrap_or_default()),
         ttl_s: args.ttl,
         wait: args.wait,
+        conflict_exit_code: args.conflict_exit_code,
     };
+    let last_start =
+        args.skip_within.map(|period| LastStart::new(client, &name, period, args.conflict_exit_code));
+    if let Some(last_start) = &last_start {
+        tokio::select! {
+            due = Box::pin(last_start.skip_early()) => due?,
+            caught = signals.next() => return Ok(caught.exit()),
+        }
+    }
     let mut guard = match claim.acquire(client, terminal, signals).await? {
         Ok(guard) => guard,
         Err(signalled) => {
@@ -97,10 +114,15 @@ async fn run_locked(
     let stop_timeout = STOP_TIMEOUT.min(Duration::from_secs(args.ttl) / STOP_PART_OF_TTL);
     // While the job runs undisturbed, the lease has at least `stop_timeout` left. If this process is killed,
     // half of that time is kept for finding the job's processes.
-    let mut job = match Job::start(command, "UNDER_ASPEN_LOCK", stop_timeout / 2) {
+    let start = || Job::start(command, "UNDER_ASPEN_LOCK", stop_timeout / 2);
+    let started = match &last_start {
+        Some(last_start) => Box::pin(last_start.start_if_due(&mut guard, stop_timeout, start)).await,
+        None => start(),
+    };
+    let mut job = match started {
         Ok(job) => job,
         Err(error) => {
-            guard.release().await.ok();
+            release(client, guard, signals).await;
             return Err(error);
         }
     };
@@ -192,6 +214,7 @@ struct Claim {
     value: Bytes,
     ttl_s: u64,
     wait: Option<Duration>,
+    conflict_exit_code: u8,
 }
 
 impl Claim {
@@ -214,7 +237,7 @@ impl Claim {
         let has_left = async {
             match queued.await {
                 Ok(guard) => guard.release().await.is_ok(),
-                Err(error) => matches!(error, CliError::LockHeld { .. }),
+                Err(error) => matches!(error, CliError::Lock(_)),
             }
         };
         if timeout(RELEASE_TIMEOUT, Box::pin(has_left)).await != Ok(true) {
@@ -234,7 +257,7 @@ impl Claim {
         terminal: &mut Terminal<'_>,
         leave: &CancellationToken,
     ) -> Result<Held, CliError> {
-        let (Self { name, value, ttl_s, wait }, began) = (self, Instant::now());
+        let (Self { name, value, ttl_s, wait, .. }, began) = (self, Instant::now());
         let time_left = || wait.map_or(Duration::MAX, |wait| wait.saturating_sub(began.elapsed()));
         let holder = match client.holder(name).await {
             // A node has answered, although it cannot serve now. So the address is right: ignore the error,
@@ -258,13 +281,13 @@ impl Claim {
             let give_up = timeout(time_left(), leave.cancelled()).map(drop);
             match client.hold_or_resume(name, value, *ttl_s, &mut lease, give_up).await {
                 Ok(Ok(guard)) => return Ok(guard),
-                Ok(Err(holder)) => {
-                    let action = if is_ordinary(&holder) { ORDINARY_KEY_ACTION } else { HELD_ACTION };
-                    return Err(CliError::LockHeld {
-                        name: readable(name),
-                        holder: describe(&holder),
-                        action,
-                    });
+                Ok(Err(key)) => {
+                    let (name, holder, exit_code) = (readable(name), describe(&key), self.conflict_exit_code);
+                    return Err(CliError::Lock(if is_ordinary(&key) {
+                        LockError::Blocked { name, holder }
+                    } else {
+                        LockError::Held { name, holder, exit_code }
+                    }));
                 }
                 Err(error) if time_left().is_zero() || leave.is_cancelled() => return Err(error.into()),
                 Err(error) if error.code() == code::LEASE_NOT_FOUND => {}
@@ -272,13 +295,6 @@ impl Claim {
             }
         }
     }
-}
-
-/// Whether `key`, found under a lock's name, is an ordinary data key instead of a lock key. A lock key
-/// belongs to a client that holds or awaits the lock, and ends in the ID of its own lease. An ordinary key
-/// may block the lock forever, even if it has a lease.
-fn is_ordinary(key: &KeyValue) -> bool {
-    key.lease == 0 || !key.key.ends_with(format!("/{:x}", key.lease).as_bytes())
 }
 
 fn describe(holder: &KeyValue) -> String {
@@ -313,7 +329,13 @@ pub(super) async fn elect(
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name);
     let mut signals = Signals::catch()?;
-    let claim = Claim { name: name.clone(), value: bytes(args.value), ttl_s: args.ttl, wait: None };
+    let claim = Claim {
+        name: name.clone(),
+        value: bytes(args.value),
+        ttl_s: args.ttl,
+        wait: None,
+        conflict_exit_code: 1,
+    };
     let mut guard = match claim.acquire(client, terminal, &mut signals).await? {
         Ok(guard) => guard,
         Err(signalled) => return Ok(signalled),

@@ -19,13 +19,20 @@ pub(super) fn find(command: &Command) -> Option<Danger> {
         Command::History(args) if args.prefix => of_prefix(args.key.as_ref()?),
         Command::History(args) => of_key(args.key.as_ref().or(args.named_key.as_ref())?),
         Command::Export(args) => of_prefix(&args.prefix),
+        Command::Import(args) => of_prefix(args.prefix.as_ref()?),
+        Command::Locks { prefix } => of_prefix(prefix.as_ref()?),
         Command::Restore(args) => args.keys.prefix.iter().find_map(of_prefix),
         Command::Undo(args) => args.keys.prefix.iter().find_map(of_prefix),
         Command::Top(args) => of_prefix(args.prefix.as_ref()?),
         Command::Du(args) => of_prefix(args.prefix.as_ref()?),
         Command::Lock(args) if args.name.is_empty() => Some(Danger::EmptyName),
         Command::Elect(args) if args.name.is_empty() => Some(Danger::EmptyName),
-        Command::Client(ClientCommand::Add(args)) => args.prefix.iter().find_map(of_prefix),
+        Command::Client(ClientCommand::Add(args)) => {
+            args.prefix.iter().chain(&args.read_prefix).find_map(of_prefix)
+        }
+        Command::Client(ClientCommand::Change(args)) => {
+            args.add_prefix.iter().chain(&args.add_read_prefix).find_map(of_prefix)
+        }
         Command::Role(RoleCommand::GrantPermission { keys, .. }) if keys.prefix => of_prefix(&keys.key),
         Command::Role(RoleCommand::GrantPermission { keys, .. }) if keys.end.is_none() && !keys.from_key => {
             of_key(&keys.key)

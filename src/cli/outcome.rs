@@ -97,6 +97,7 @@ impl Writing {
             | Command::Bench(_)
             | Command::Elect(_)
             | Command::Lock(_)
+            | Command::Register(_)
             | Command::Ui(_) => Self::Incidental,
             Command::Lease(LeaseCommand::Grant { .. })
             | Command::Node(

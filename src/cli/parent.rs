@@ -61,6 +61,10 @@ impl Parent {
         serde_json::from_str(&host::environment().text(PARENT_CONTEXT)?).ok()
     }
 
+    pub(crate) fn addresses(&self) -> Vec<Address> {
+        self.addr.iter().filter_map(|address| address.parse().ok()).collect()
+    }
+
     /// Returns the parent's spelling of `address`, if it uses that address. Its credential may have added
     /// TLS.
     pub(crate) fn own_spelling(&self, address: &Address) -> Option<String> {

@@ -12,12 +12,13 @@ use aspen_client::environment::{PasswordFileError, USER};
 use aspen_client::{printable, text};
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
 
-use crate::args::{AccountArgs, Globals, PutArgs};
+use crate::args::{AccountArgs, PutArgs};
 use crate::error::CliError;
 use crate::error::password::PasswordError;
 use crate::host;
 use crate::kv::read_input;
 use crate::output::Terminal;
+use crate::target::Target;
 
 /// The environment variable through which the interactive `aspen` shell passes the user's password to the
 /// commands that it runs. Those commands remove it from the environment of any program that they start.
@@ -28,20 +29,20 @@ const TYPED_LINE_BYTES: usize = 4096;
 
 /// Returns the user name and password to log in with, or `None` if no user was named. The password comes from
 /// a file, an environment variable or a prompt, in that order.
-pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
+pub(super) fn of_user(target: &Target) -> Result<Option<(String, String)>, CliError> {
     let environment = host::environment();
-    let user = match globals.user_name() {
-        Some(user) if user.contains(':') && !is_supplied(globals) => {
+    let user = match target.user.clone() {
+        Some(user) if user.contains(':') && !is_supplied(target) => {
             return Err(PasswordError::InArgument.into());
         }
         Some(user) => user,
-        None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
+        None if target.password_file.is_some() => return Err(PasswordError::NoUser.into()),
         None => return Ok(None),
     };
     // Skip a password file that is not a regular file if `SHELL_VARIABLE` is set. Such a file is a pipe that
     // the interactive shell has already read, and the shell passes the password in that variable.
     let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
-    let file = file_of(globals).filter(is_readable);
+    let file = file_of(target).filter(is_readable);
     let supplied = match variable(SHELL_VARIABLE) {
         Some(password) if file.is_none() => Some(password),
         _ => environment.password(file.as_deref())?,
@@ -57,30 +58,30 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
 
 /// Returns a warning if `ASPEN_USER` is ignored because a token file is given. The user should know, because
 /// the token may have more permissions than `ASPEN_USER` has.
-pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
-    let is_ignored = globals.user.is_none()
-        && !globals.ignored_variables.contains(&USER)
-        && globals.token_file.is_some()
+pub(super) fn ignored_user_warning(target: &Target) -> Option<&'static str> {
+    let is_ignored = target.user.is_none()
+        && !target.ignored_variables.contains(&USER)
+        && target.token_file.is_some()
         && host::environment().user(None).is_some();
     is_ignored.then_some(
         "ASPEN_USER is ignored, and the command has the permissions of the token in --token-file or ASPEN_TOKEN_FILE. To log in instead, pass --user NAME",
     )
 }
 
-fn file_of(globals: &Globals) -> Option<PathBuf> {
-    globals.password_file.clone().or_else(|| host::environment().password_file())
+fn file_of(target: &Target) -> Option<PathBuf> {
+    target.password_file.clone().or_else(|| host::environment().password_file())
 }
 
 /// Refuses a put that would read its value from the same pipe as the password. Reading the password empties
 /// the pipe, so the put would store an empty value.
-pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(), PasswordError> {
+pub(super) fn refuse_shared_pipe(target: &Target, put: &PutArgs) -> Result<(), PasswordError> {
     let pipe_at = |path: &Path| {
         let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
         file.file_type().is_fifo().then(|| (file.dev(), file.ino()))
     };
     let source = put.file.as_deref().or(put.value.as_ref().filter(|value| *value == "-").map(Path::new));
-    match source.and_then(pipe_at).zip(file_of(globals).as_deref().and_then(pipe_at)) {
-        Some((value, password)) if value == password && globals.login.is_some() => {
+    match source.and_then(pipe_at).zip(file_of(target).as_deref().and_then(pipe_at)) {
+        Some((value, password)) if value == password && target.login.is_some() => {
             Err(PasswordError::SharedPipe)
         }
         _ => Ok(()),
@@ -89,9 +90,9 @@ pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(),
 
 /// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a
 /// colon in the user's name as etcdctl's `NAME:PASSWORD`.
-fn is_supplied(globals: &Globals) -> bool {
+fn is_supplied(target: &Target) -> bool {
     let is_in_variable = matches!(host::environment().password(None), Ok(Some(_)));
-    file_of(globals).is_some() || is_in_variable || variable(SHELL_VARIABLE).is_some()
+    file_of(target).is_some() || is_in_variable || variable(SHELL_VARIABLE).is_some()
 }
 
 /// Reads a user's new password from a file, the standard input or the terminal.

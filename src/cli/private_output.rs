@@ -26,7 +26,8 @@ pub(crate) fn protect(command: &Command) -> Option<Danger> {
 /// Whether the standard output gets a credential, or a copy of the cluster's data.
 fn prints_secret(command: &Command) -> bool {
     match command {
-        Command::Token(_) | Command::Export(_) => true,
+        Command::Token(_) => true,
+        Command::Export(args) => args.dir.is_none(),
         Command::Ticket { command } => matches!(command, Some(TicketCommand::New { .. })),
         Command::Client(ClientCommand::Add(args)) => args.out.is_none(),
         Command::Backup(args) => args.file.as_os_str() == "-" && !(args.check || args.list || args.follow),

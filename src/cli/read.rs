@@ -6,10 +6,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use aspen_backup::chain::is_chain;
+use aspen_backup::export::directory::{Exported, Prepared};
 use aspen_backup::rows::{At, Reading, Rows};
+use aspen_backup::selection::Selection;
 use aspen_client::{KvClient, printable};
-use aspen_model::{KeyRange, KeyValue, Revision, key_count};
+use aspen_model::{KeyRange, KeyValue, Revision, code, key_count};
 use aspen_store::suggest::PLACEHOLDER;
+use data_encoding::BASE64;
 
 use crate::args::{ExportArgs, GetArgs, RangeArgs, StateArgs};
 use crate::error::danger::Danger;
@@ -35,8 +38,12 @@ async fn open<'c>(
         let source = stored.verified(terminal, state.rev, state.at, &selection)?;
         return Ok((Rows::of_backup(&source, selection)?, Some(source.path().to_owned())));
     }
+    Ok((Rows::of_cluster(client, selection, at_state(client, state, reading).await?).await?, None))
+}
+
+async fn at_state(client: &KvClient, state: &StateArgs, reading: Reading) -> Result<Reading, CliError> {
     let at = past::revision(client, state.rev, state.at).await?.map_or(At::FirstPage, At::Revision);
-    Ok((Rows::of_cluster(client, selection, Reading { at, is_stale: state.stale, ..reading }).await?, None))
+    Ok(Reading { at, is_stale: state.stale, ..reading })
 }
 
 pub(super) async fn get(
@@ -72,18 +79,66 @@ pub(super) async fn export(
     let prefix = bytes(args.prefix);
     let range = KeyRange::prefix(&prefix);
     let (rows, _) = open(client, terminal, &args.state, range, Reading::default()).await?;
-    let export = aspen_backup::export::write(&prefix, rows).await?;
-    if export.keys + export.leased_keys == 0 && !prefix.is_empty() && !args.allow_empty {
-        return Err(Danger::EmptyExport.into());
-    }
-    let text = if terminal.is_interactive { printable::json(&export.json) } else { export.json };
-    terminal.bare(text.as_bytes())?;
-    if export.leased_keys > 0 {
-        let keys = key_count(export.leased_keys);
+    let ensure_any = |keys: u64| {
+        if keys == 0 && !prefix.is_empty() && !args.allow_empty { Err(Danger::EmptyExport) } else { Ok(()) }
+    };
+    let leased_keys = if let Some(directory) = &args.dir {
+        let prepared = Box::pin(Prepared::new(directory, &prefix, rows)).await?;
+        ensure_any(prepared.exported.keys)?;
+        if let Some(path) = prepared.first_replaced.clone().filter(|_| !args.replace) {
+            return Err(Danger::FilesReplaced { path }.into());
+        }
+        let exported = prepared.write()?;
+        let Exported { revision, keys, written_files, deleted_files, .. } = exported;
+        let (keys, directory) = (key_count(keys), directory.display());
+        let text = format!(
+            "exported {keys} of revision {revision} to {directory}; files written: {written_files}, deleted: {deleted_files}"
+        );
+        terminal.result(&exported, &text)?;
+        exported.leased_keys
+    } else {
+        let export = aspen_backup::export::write(&prefix, rows).await?;
+        ensure_any(export.keys + export.leased_keys)?;
+        let text = if terminal.is_interactive { printable::json(&export.json) } else { export.json };
+        terminal.bare(text.as_bytes())?;
+        export.leased_keys
+    };
+    if leased_keys > 0 {
+        let keys = key_count(leased_keys);
         terminal
             .note(&format!("warning: left out {keys} with a lease, which an import would make permanent"));
     }
     Ok(Exit::Done)
+}
+
+/// Starts to read the keys of `range`. If the caller may not read all keys, and has named neither a prefix
+/// nor an end, it gets those under the prefixes that it may read, and a note that says so.
+pub(crate) async fn open_readable<'c>(
+    client: &'c KvClient,
+    terminal: &mut Terminal<'_>,
+    range: KeyRange,
+    reading: Reading,
+) -> Result<Rows<'c>, CliError> {
+    let denied = match Rows::of_cluster(client, range.clone().into(), reading).await {
+        Err(aspen_backup::Error::Client(error))
+            if error.code() == code::PERMISSION_DENIED && range.range_end == KeyRange::all().range_end =>
+        {
+            error
+        }
+        rows => return Ok(rows?),
+    };
+    let encoded = client.readable_prefixes().await.unwrap_or_default();
+    let prefixes = Vec::from_iter(encoded.iter().filter_map(|prefix| BASE64.decode(prefix.as_bytes()).ok()));
+    let from_start = |prefix| {
+        let KeyRange { key, range_end } = KeyRange::prefix(prefix);
+        Some(KeyRange { key: key.max(range.key.clone()), range_end }).filter(|rest| !rest.is_empty())
+    };
+    let Some(selection) = Selection::of_ranges(prefixes.iter().filter_map(from_start).collect()) else {
+        return Err(denied.into());
+    };
+    let shown = Vec::from_iter(prefixes.iter().map(|prefix| readable(prefix))).join(", ");
+    terminal.note_with_keys(&format!("you may not read all keys, so this covers only those under {shown}"));
+    Ok(Rows::of_cluster(client, selection, reading).await?)
 }
 
 pub(super) async fn range(
@@ -94,7 +149,12 @@ pub(super) async fn range(
 ) -> Result<Exit, CliError> {
     let range = key_range(args.prefix.clone(), args.from.clone(), args.to.clone());
     let reading = Reading { keys_only: args.keys_only, needed: args.limit, ..Reading::default() };
-    let (mut rows, backup) = open(client, terminal, &args.state, range, reading).await?;
+    let (mut rows, backup) = if args.state.offline.backup.is_none() && args.prefix.is_none() {
+        let reading = at_state(client, &args.state, reading).await?;
+        (Box::pin(open_readable(client, terminal, range, reading)).await?, None)
+    } else {
+        open(client, terminal, &args.state, range, reading).await?
+    };
     let mut listing = Listing { keys_only: args.keys_only, printed: 0 };
     let mut left = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     while left > 0

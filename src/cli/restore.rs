@@ -5,6 +5,7 @@
 //! stages the upload, and applies it only when it is complete and its checksums match. With `--prefix`,
 //! `--key` or `--match`, the module [`selected`] restores only the matching keys instead.
 
+mod files;
 mod plan;
 mod preview;
 mod report;
@@ -24,10 +25,11 @@ use aspen_store::apply::declared_for_floor;
 use aspen_store::copies::backup::{BackupHeader, Decoded, rows_of};
 use aspen_store::copies::etcd_snapshot::Checksum;
 
+pub(super) use self::files::import;
 use self::plan::Plan;
 pub(super) use self::plan::is_open;
 pub(super) use self::report::undo_command;
-pub(super) use self::selected::{carry_out, import};
+pub(super) use self::selected::carry_out;
 use super::args::RestoreArgs;
 use super::catalog::{self, abort_upload};
 use super::error::{CliError, Exit};

@@ -23,9 +23,7 @@ use aspen_model::code;
 use aspen_model::json::RightsForm;
 
 use self::token_file::{TokenFile, find_pending};
-use crate::args::Globals;
 use crate::client_files::{TOKEN_FILE, save_ca};
-use crate::client_with;
 use crate::error::CliError;
 use crate::error::rotate::RotateError;
 use crate::hints::{Reach, Words};
@@ -33,10 +31,11 @@ use crate::host;
 use crate::mistakes::needs_literal;
 use crate::output::Terminal;
 use crate::signals::Signals;
+use crate::target::Target;
 
 pub(super) struct Rotation<'a> {
     pub client: &'a KvClient,
-    pub globals: &'a Globals,
+    pub target: &'a Target,
     pub name: String,
     pub out: Option<PathBuf>,
 }
@@ -95,10 +94,10 @@ impl Rotation<'_> {
 
     /// The file with the token that this command sends, unless it is a pipe.
     fn own_file(&self) -> Option<PathBuf> {
-        self.globals
+        self.target
             .token_file
             .as_ref()
-            .filter(|path| self.globals.login.is_none() && path.is_file())?
+            .filter(|path| self.target.login.is_none() && path.is_file())?
             .canonicalize()
             .ok()
     }
@@ -135,7 +134,7 @@ impl Rotation<'_> {
         owners.retain(|(_, context)| {
             context.token_file.as_ref().is_some_and(|file| file.canonicalize().is_ok_and(|file| file == path))
         });
-        let addresses = self.globals.addresses();
+        let addresses = self.target.addresses();
         if owners.iter().any(|(_, context)| addresses.iter().all(|address| context.addr.contains(address))) {
             return None;
         }
@@ -158,8 +157,9 @@ impl Rotation<'_> {
     }
 
     fn client_as(&self, token: Option<HttpToken>, login: Option<Login>) -> Result<KvClient, CliError> {
-        let globals = Globals { login, cluster_id: self.client.cluster_id(), ..self.globals.clone() };
-        client_with(&globals, token, None)
+        let mut target = self.target.of_cluster(self.client.cluster_id());
+        target.login = login;
+        Ok(target.client_with(token, None)?)
     }
 
     async fn send(&self, token: &HttpToken, is_resumed: bool) -> Result<(), ClientError> {
@@ -186,7 +186,7 @@ impl Rotation<'_> {
             Some(own) => self.holds_current_token(&own).await.unwrap_or(true),
             None => false,
         };
-        let reach = Reach::of(self.globals);
+        let reach = Reach::of(self.target);
         let aspen = |words: Words| if is_own { format!("sudo aspen {words}") } else { reach.aspen(&words) };
         let mut commands = vec![aspen(Words::of(&["client", "revoke", &self.name]))];
         if let Some(add) = add_command(&self.name, &client.rights) {
@@ -203,7 +203,7 @@ impl Rotation<'_> {
     async fn report(&self, terminal: &mut Terminal<'_>, path: &Path) -> Result<(), CliError> {
         let name = &self.name;
         if let Some(directory) = &self.out
-            && let Err(reason) = save_ca(terminal, self.globals, directory)
+            && let Err(reason) = save_ca(terminal, self.target, directory)
         {
             terminal.note(&format!("wrote no ca.pem: {reason}"));
         }
@@ -231,16 +231,17 @@ fn refuses_credentials(error: &ClientError) -> bool {
 /// Builds the command that adds a client with these permissions. Returns `None` for a client that may use no
 /// key, because one that is added without permissions may use all keys.
 fn add_command(name: &str, rights: &RightsForm) -> Option<Words> {
-    let RightsForm { roles, prefixes, ranges, read_only } = rights;
+    let RightsForm { roles, prefixes, read_prefixes, ranges, read_only } = rights;
     let mut words = Words::of(&["client", "add", name, "--token"]).switch("--read-only", *read_only);
     if roles.is_empty() && prefixes.iter().any(String::is_empty) {
         return Some(words);
     }
     words = roles.iter().fold(words, |words, role| words.flag("--role", Some(role)));
     words = prefixes.iter().fold(words, |words, prefix| words.flag("--prefix", Some(prefix)));
-    words = words.switch("--literal", prefixes.iter().any(needs_literal));
+    words = read_prefixes.iter().fold(words, |words, prefix| words.flag("--read-prefix", Some(prefix)));
+    words = words.switch("--literal", prefixes.iter().chain(read_prefixes).any(needs_literal));
     words = ranges.iter().fold(words, |words, range| words.then(&["--range"]).then(range));
-    (roles.len() + prefixes.len() + ranges.len() > 0).then_some(words)
+    (!rights.lists_nothing()).then_some(words)
 }
 
 impl CliError {
@@ -267,6 +268,7 @@ mod tests {
         for rights in [
             RightsForm { prefixes: texts(&[""]), read_only: true, ..RightsForm::default() },
             RightsForm {
+                read_prefixes: texts(&["web/"]),
                 roles: texts(&["root", "-x"]),
                 prefixes: texts(&["/a b/", "-"]),
                 ranges,
@@ -276,8 +278,13 @@ mod tests {
             let cli: Cli = add_command("app", &rights).unwrap().parse().unwrap();
             let Command::Client(ClientCommand::Add(args)) = cli.command else { panic!("{cli:?}") };
             let ranges = args.range.as_chunks().0.to_vec();
-            let added =
-                RightsForm { roles: args.role, prefixes: args.prefix, ranges, read_only: args.read_only };
+            let added = RightsForm {
+                roles: args.role,
+                prefixes: args.prefix,
+                read_prefixes: args.read_prefix,
+                ranges,
+                read_only: args.read_only,
+            };
             assert_eq!(RightsForm::from(&added.for_client(args.name)), rights);
         }
         assert!(add_command("app", &RightsForm::default()).is_none());

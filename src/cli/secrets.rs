@@ -3,18 +3,19 @@
 use aspen_client::environment::context::NONE;
 use serde_json::json;
 
-use crate::args::{Globals, SecretArgs};
+use crate::args::SecretArgs;
 use crate::error::context::ContextCommandError;
 use crate::error::{CliError, Exit};
 use crate::local_node::{LocalNode, read_secret};
 use crate::output::Terminal;
+use crate::target::Target;
 
 pub(super) fn print_ca(
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
     args: &SecretArgs,
 ) -> Result<Exit, CliError> {
-    refuse_context(globals, "aspen ca")?;
+    refuse_context(target, "aspen ca")?;
     let secrets = match &args.cluster_secret_file {
         Some(path) => read_secret(path)?,
         None => {
@@ -33,10 +34,10 @@ pub(super) fn print_ca(
 
 pub(super) fn print_token(
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
     args: &SecretArgs,
 ) -> Result<Exit, CliError> {
-    refuse_context(globals, "aspen token")?;
+    refuse_context(target, "aspen token")?;
     let token = match &args.cluster_secret_file {
         Some(path) => read_secret(path)?.token(),
         None => LocalNode::find()?.token()?.expose().to_owned(),
@@ -45,8 +46,8 @@ pub(super) fn print_token(
     Ok(Exit::Done)
 }
 
-fn refuse_context(globals: &Globals, command: &'static str) -> Result<(), ContextCommandError> {
-    match globals.context.clone().filter(|name| globals.typed.has("context") && name != NONE) {
+fn refuse_context(target: &Target, command: &'static str) -> Result<(), ContextCommandError> {
+    match target.typed_context.clone().filter(|name| name != NONE) {
         Some(name) => Err(ContextCommandError::LocalOnly { command, name }),
         None => Ok(()),
     }

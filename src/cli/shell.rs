@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{env, process};
 
-use aspen_client::{KnownClusters, Login};
+use aspen_client::{ContextError, KnownClusters, Login};
 use aspen_model::code;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
@@ -34,6 +34,7 @@ use super::colour::{self, Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use crate::hints::Reach;
+use crate::target::{Certificates, Target};
 use crate::{help, password, usage};
 
 /// Longest timeout of the health request that the shell sends at startup to see which cluster answers. It
@@ -54,7 +55,10 @@ Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes."
 /// The interactive `aspen` shell. It holds the global flags that it was started with, and passes them on to
 /// each command.
 pub struct Shell {
-    globals: Globals,
+    target: Target,
+    /// Whether the context can be used.
+    resolved: Result<(), ContextError>,
+    is_json: bool,
     flags: ArgMatches,
     /// The user's password, which is read once and passed to each command.
     password: Option<String>,
@@ -67,7 +71,9 @@ impl Shell {
             return None;
         }
         let flags = Globals::command().try_get_matches().ok()?;
-        Some(Self { globals: Globals::from_arg_matches(&flags).ok()?, flags, password: None })
+        let globals = Globals::from_arg_matches(&flags).ok()?;
+        let (target, resolved) = Target::resolve(&globals, Certificates::ForCluster);
+        Some(Self { target, resolved, is_json: globals.json, flags, password: None })
     }
 
     /// Reads and runs commands until the user leaves or the terminal fails.
@@ -77,7 +83,7 @@ impl Shell {
         known: Option<KnownClusters>,
         mut terminal: Terminal<'_>,
     ) -> Exit {
-        if self.globals.json {
+        if self.is_json {
             terminal.colours = Colours::OF_JSON;
         }
         let greeted = runtime.block_on(self.greet(known.clone(), &mut terminal));
@@ -98,24 +104,23 @@ impl Shell {
         known: Option<KnownClusters>,
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
-        self.globals.apply_context()?;
-        if let Some((user, password)) = password::of_user(&self.globals)? {
-            self.globals.login = Some(Login::new(user, &password));
+        self.resolved.clone()?;
+        if let Some((user, password)) = password::of_user(&self.target)? {
+            self.target.login = Some(Login::new(user, &password));
             // Each command reads a context's password itself, so one with another `--addr` does not get it.
             let is_of_context =
-                self.globals.password_file.is_some() && self.globals.given().password_file.is_none();
+                self.target.password_file.is_some() && self.target.given().password_file.is_none();
             self.password = (!is_of_context).then_some(password);
         }
-        let timeout = Some(self.globals.timeout.unwrap_or(Duration::MAX).min(GREETING_TIMEOUT));
-        let client = client_of(&Globals { timeout, ..self.globals.clone() }, known)?;
+        let timeout = self.target.timeout.unwrap_or(Duration::MAX).min(GREETING_TIMEOUT);
+        let client = client_of(&self.target.clone().with_timeout(timeout), known)?;
         let name = (STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
         terminal.highlighted("", name, ": `help` lists the commands, Tab completes, Ctrl-D exits")?;
         terminal.flush()?;
         match client.health().await {
             Ok(health) => {
                 if let Some(cluster_id) = health.cluster_id {
-                    let addresses: Vec<_> =
-                        self.globals.addresses().iter().map(ToString::to_string).collect();
+                    let addresses: Vec<_> = self.target.addresses().iter().map(ToString::to_string).collect();
                     terminal.line(&format!("cluster {cluster_id} at {}", addresses.join(", ")))?;
                 }
                 let state = colour::state(health.state.as_str());
@@ -125,13 +130,13 @@ impl Shell {
                     &format!(" ({})", health.detail),
                 )?;
             }
-            Err(error) if self.globals.login.is_some() && error.code() == code::UNAUTHENTICATED => {
+            Err(error) if self.target.login.is_some() && error.code() == code::UNAUTHENTICATED => {
                 return Err(error.into());
             }
             Err(error) => {
                 self.print_error(
                     terminal,
-                    &CliError::from(error).explain_local_node(&self.globals).explain_sources(&self.globals),
+                    &CliError::from(error).explain_local_node(&self.target).explain_sources(&self.target),
                 );
             }
         }
@@ -156,10 +161,9 @@ impl Shell {
             .max_history_size(history::LINES_MAX_COUNT)?
             .build();
         let mut editor = Editor::<_, FileHistory>::with_config(config)?;
-        editor.set_helper(Some(Completion { runtime, globals: &self.globals, known }));
+        editor.set_helper(Some(Completion { runtime, target: &self.target, known }));
         let mut history = HistoryFile::load(editor.history_mut(), terminal);
-        let plain =
-            self.globals.context_name().map_or("aspen> ".to_owned(), |name| format!("aspen {name}> "));
+        let plain = self.target.context_name().map_or("aspen> ".to_owned(), |name| format!("aspen {name}> "));
         let prompt = (plain.as_str(), terminal.colours.out(STRONG, &plain));
         loop {
             let text = match editor.readline(&prompt) {
@@ -206,7 +210,7 @@ impl Shell {
                     let mut child = process::Command::new(program)
                         .args(self.kept_flags(&typed))
                         .args(words)
-                        .envs(self.globals.shell_variable())
+                        .envs(self.target.shell_variable())
                         .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
@@ -216,12 +220,13 @@ impl Shell {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    // `lock`, `elect`, `watch` and `backup --follow` can exit successfully after Ctrl-C, so
-                    // their success does not show that the user wants to continue. Never run the remaining
-                    // pasted lines after one of them.
-                    let may_be_interrupted =
-                        matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)))
-                            || matches!(&command, Some(Command::Backup(args)) if args.follow);
+                    // `lock`, `elect`, `register`, `watch` and `backup --follow` can exit successfully after
+                    // Ctrl-C, so their success does not show that the user wants to continue. Never run the
+                    // remaining pasted lines after one of them.
+                    let may_be_interrupted = matches!(
+                        command,
+                        Some(Command::Lock(_) | Command::Elect(_) | Command::Register(_) | Command::Watch(_))
+                    ) || matches!(&command, Some(Command::Backup(args)) if args.follow);
                     if child.wait()?.success() && !may_be_interrupted {
                         continue;
                     }
@@ -270,7 +275,7 @@ impl Shell {
     }
 
     fn print_error(&self, terminal: &mut Terminal<'_>, error: &CliError) {
-        terminal.print_error(error, &Reach::of(&self.globals));
+        terminal.print_error(error, &Reach::of(&self.target));
     }
 }
 

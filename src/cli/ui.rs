@@ -18,13 +18,14 @@ use futures::stream::FuturesUnordered;
 use tokio::process::Command;
 
 use self::proxy::Proxy;
-use super::args::{Globals, UiArgs};
+use super::args::UiArgs;
 use super::client_files::trusted_ca;
 use super::client_of;
 use super::error::{CliError, Exit};
 use super::hints::Reach;
 use super::output::Terminal;
 use super::signals::Interrupts;
+use super::target::Target;
 
 /// How long to watch a launched browser for an early failure. If it is still running after this time, it
 /// counts as started. A browser that finds no display exits sooner.
@@ -33,18 +34,18 @@ const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
     args: UiArgs,
 ) -> Result<Exit, CliError> {
     if args.serve {
-        return Box::pin(serve(client, terminal, globals, &args)).await;
+        return Box::pin(serve(client, terminal, target, &args)).await;
     }
-    let member = find_member(client, globals).await?;
+    let member = find_member(client, target).await?;
     show(terminal, &format!("{member}/"), &args).await?;
-    let has_private_ca = globals.ca_cert.is_some() || globals.trusted_secrets().is_some();
+    let has_private_ca = target.ca_cert.is_some() || target.trusted_secrets().is_some();
     let can_serve = ensure_tcp_users_are_known().is_ok();
-    if member.has_tls() && has_private_ca && can_serve && !globals.json {
-        terminal.note(&Reach::of(globals).complete(
+    if member.has_tls() && has_private_ca && can_serve && !terminal.is_json() {
+        terminal.note(&Reach::of(target).complete(
             "if the browser does not trust this cluster's CA, leave it so, and run `aspen ui --serve`",
         ));
     }
@@ -54,7 +55,7 @@ pub(super) async fn run(
 async fn serve(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
     args: &UiArgs,
 ) -> Result<Exit, CliError> {
     ensure_tcp_users_are_known().map_err(CliError::ConsoleNeedsLinux)?;
@@ -65,12 +66,12 @@ async fn serve(
         Err(ClientError::Refused { .. }) if !has_credentials => {}
         answer => drop(answer?),
     }
-    let ca = trusted_ca(globals)?;
+    let ca = trusted_ca(target)?;
     let (proxy, listener) =
-        Proxy::open(client.clone(), Reach::of(globals), ca).map_err(CliError::ConsolePort)?;
+        Proxy::open(client.clone(), Reach::of(target), ca).map_err(CliError::ConsolePort)?;
     let mut interrupts = Interrupts::new()?;
     show(terminal, &proxy.url(), args).await?;
-    if !globals.json {
+    if !terminal.is_json() {
         terminal.note("serving the console to this Unix user only; press Ctrl-C to stop");
     }
     tokio::select! {
@@ -95,10 +96,10 @@ async fn show(terminal: &mut Terminal<'_>, url: &str, args: &UiArgs) -> Result<(
 
 /// Queries all configured addresses concurrently, and returns the address of the first healthy member. If
 /// none is healthy, returns any member that responded, because its console can show what is wrong.
-async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, CliError> {
+async fn find_member(client: &KvClient, target: &Target) -> Result<Address, CliError> {
     let mut answers = FuturesUnordered::new();
-    for address in globals.addresses() {
-        let one = Globals { cluster_id: client.cluster_id(), ..globals.only(&address) };
+    for address in target.addresses() {
+        let one = target.only(&address).of_cluster(client.cluster_id());
         let member = client_of(&one, None)?;
         answers.push(async move { (address, member.health().await) });
     }

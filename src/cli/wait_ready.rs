@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aspen_client::environment::context::NONE;
 use aspen_client::tls::Connector;
+use aspen_client::unix_socket::ShortPath;
 use aspen_client::{Address, AnyConnector, ClientError, KvClient, Unreached};
 use bytes::Bytes;
 use http_body_util::Empty;
@@ -22,9 +23,11 @@ use tokio::time::{sleep, timeout};
 use super::args::Globals;
 use super::client_of;
 use super::error::{CliError, Exit};
+use super::host;
 use super::local_node::LocalNode;
 use super::output::Terminal;
 use super::parent::Parent;
+use super::target::Target;
 
 /// The Unix socket on which a node that runs as the systemd unit reports whether it is ready.
 const UNIT_SOCKET: &str = "/run/aspen/ready.sock";
@@ -64,23 +67,27 @@ pub(super) fn prefer_local_node(globals: &mut Globals) {
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
     within: Option<Duration>,
     socket: Option<PathBuf>,
 ) -> Result<Exit, CliError> {
-    let within = within.or(globals.timeout).unwrap_or(Duration::from_secs(WAIT_DEFAULT_S));
-    let connector = globals.connector()?;
+    let within = within.or(target.timeout).unwrap_or(Duration::from_secs(WAIT_DEFAULT_S));
+    let connector = target.connector()?;
     let mut ports = Vec::new();
-    for address in globals.addresses() {
-        let one =
-            Globals { timeout: Some(Duration::from_millis(REASON_TIMEOUT_MS)), ..globals.only(&address) };
+    for address in target.addresses() {
+        let one = target.only(&address).with_timeout(Duration::from_millis(REASON_TIMEOUT_MS));
         ports.push((address, client_of(&one, None)?));
     }
-    let is_of_unit = globals.addr.is_empty() && LocalNode::is_of_unit();
+    let is_of_unit = target.addr.is_empty() && LocalNode::is_of_unit();
     let poll = async || {
         let of_unit = Some(Path::new(UNIT_SOCKET)).filter(|path| is_of_unit && path.exists());
         if let Some(socket) = socket.as_deref().or(of_unit) {
             return ask_socket(socket).await;
+        }
+        if let Some(node) = host::node().filter(|_| target.addr.is_empty())
+            && let Ok(Some(reason)) = read_reason(&node.waiting_socket).await
+        {
+            return Err(reason);
         }
         for (address, client) in &ports {
             ask_port(&connector, address, client).await?;
@@ -99,22 +106,28 @@ pub(super) async fn run(
     if timeout(within, Box::pin(wait)).await.is_err() {
         return Err(CliError::NotReady { within, reason });
     }
-    if globals.cluster_id.is_some() {
+    if target.cluster_id.is_some() {
         // Send one request through `client`, so that it saves the `--cluster-id` value for later commands.
         // The client saves an ID only after that cluster has answered one of its requests.
         client.health().await.ok();
     }
-    terminal.line(if globals.json { r#"{"ready":true}"# } else { "the node is ready" })?;
+    terminal.line(if terminal.is_json() { r#"{"ready":true}"# } else { "the node is ready" })?;
     Ok(Exit::Done)
 }
 
-/// If a command has failed because the unit's node has not opened its client port, returns an error that says
-/// what the node waits for.
+/// If a command has failed because the unit's or the host's node has not opened its client port, returns an
+/// error that says what the node waits for.
 pub(super) async fn explain(error: CliError) -> CliError {
-    if !is_from_closed_port_of_unit(&error) {
-        return error;
-    }
-    match timeout(Duration::from_millis(EXPLAIN_TIMEOUT_MS), read_reason(Path::new(UNIT_SOCKET))).await {
+    let socket = match (host::node(), &error) {
+        (Some(node), CliError::Client(ClientError::Unreachable { tried, outcome_unknown: None, .. }))
+            if tried.contains(&node.socket) =>
+        {
+            &node.waiting_socket
+        }
+        _ if is_from_closed_port_of_unit(&error) => Path::new(UNIT_SOCKET),
+        _ => return error,
+    };
+    match timeout(Duration::from_millis(EXPLAIN_TIMEOUT_MS), read_reason(socket)).await {
         Ok(Ok(Some(reason))) => CliError::NodeWaits { reason, source: Box::new(error) },
         _ => error,
     }
@@ -142,7 +155,8 @@ async fn ask_socket(path: &Path) -> Result<(), String> {
 /// Asks the readiness socket why the node is not ready. Returns `None` if it is ready.
 async fn read_reason(path: &Path) -> io::Result<Option<String>> {
     let mut answer = String::new();
-    UnixStream::connect(path).await?.take(ANSWER_MAX_BYTES).read_to_string(&mut answer).await?;
+    let short = ShortPath::of(path)?;
+    UnixStream::connect(&short.path).await?.take(ANSWER_MAX_BYTES).read_to_string(&mut answer).await?;
     match answer.trim_end() {
         "ready" => Ok(None),
         "" => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -19,6 +19,7 @@ use super::kv::bytes;
 use super::outage::Outage;
 use super::output::{Encoded, Leased, Terminal, readable};
 use super::parent::Parent;
+use super::rebuilt::Successor;
 use super::signals::Signals;
 
 /// Largest key or value that is passed to the user's command in an environment variable. Linux limits a
@@ -72,6 +73,7 @@ pub(super) async fn watch(
     terminal: &mut Terminal<'_>,
     outage: Outage,
     parent: Parent,
+    successor: Successor<'_>,
     args: WatchArgs,
 ) -> Result<Exit, CliError> {
     let range = match args.key.clone().map(bytes) {
@@ -79,7 +81,8 @@ pub(super) async fn watch(
         Some(key) => KeyRange::key(key),
         None => KeyRange::all(),
     };
-    let mut watcher = Watcher { client, terminal, outage, parent, args: &args, range, job: None };
+    let mut watcher =
+        Watcher { client: client.clone(), terminal, outage, parent, args: &args, range, job: None };
     if args.command.is_empty() {
         return watcher.follow().await;
     }
@@ -90,7 +93,7 @@ pub(super) async fn watch(
     let caught = tokio::select! {
         biased;
         caught = signals.next() => caught,
-        exit = async { if args.sync { watcher.sync().await } else { watcher.follow().await } } => return exit,
+        exit = async { if args.sync { watcher.sync_in_each_cluster(&successor).await } else { watcher.follow().await } } => return exit,
     };
     if let Some(job) = &mut watcher.job {
         // Ignore a failure to signal a process here. It is reported below if that process is still running by
@@ -109,7 +112,7 @@ pub(super) async fn watch(
 
 /// The state of `aspen watch`.
 struct Watcher<'a, 't> {
-    client: &'a KvClient,
+    client: KvClient,
     terminal: &'a mut Terminal<'t>,
     outage: Outage,
     parent: Parent,
@@ -163,6 +166,17 @@ impl Watcher<'_, '_> {
                     return Ok(exit);
                 }
             }
+        }
+    }
+
+    /// Runs [`Self::sync`], and begins again if the cluster has been rebuilt from a backup.
+    async fn sync_in_each_cluster(&mut self, successor: &Successor<'_>) -> Result<Exit, CliError> {
+        loop {
+            let ended = self.sync().await;
+            let Err(CliError::Client(error)) = &ended else { return ended };
+            let Some((rebuilt, note)) = successor.after(error) else { return ended };
+            self.terminal.note(&note);
+            self.client = rebuilt;
         }
     }
 

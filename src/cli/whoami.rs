@@ -4,9 +4,9 @@
 use aspen_client::{Caller, KvClient};
 use serde_json::{Map, json};
 
-use crate::args::Globals;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
+use crate::target::Target;
 
 /// The width of the names in front of the values. The longest is `server certificate`.
 const NAME_COLUMNS: usize = 18;
@@ -14,11 +14,10 @@ const NAME_COLUMNS: usize = 18;
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    globals: &Globals,
+    target: &Target,
 ) -> Result<Exit, CliError> {
-    let context =
-        globals.context_name().map(|name| ("context", name.to_owned(), globals.context_chosen_by.to_owned()));
-    let settings = globals.settings().into_iter().map(|it| (it.name, it.value, it.source.to_string()));
+    let context = target.context.clone().map(|(name, chosen_by)| ("context", name, chosen_by.to_owned()));
+    let settings = target.settings().into_iter().map(|it| (it.name, it.value, it.source.to_string()));
     let settings = context.into_iter().chain(settings);
     if terminal.is_json() {
         let caller = client.caller().await?;

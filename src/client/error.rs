@@ -197,6 +197,11 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    #[doc(hidden)]
+    pub fn out_of_queue(key: Bytes) -> Self {
+        Self::OutOfQueue { key }
+    }
+
     /// Whether the request may have taken effect, or may still do so. This is always false for reads, for
     /// grants and renewals of leases, and for operations on one node, such as taking a snapshot or starting
     /// an election.
@@ -342,13 +347,18 @@ impl ClientError {
     /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been
     /// replaced by another cluster. Nor does it help the client of an embedded node that was removed, which
     /// reaches no other member.
+    ///
+    /// It is also an outage if another cluster answers that does not know the client's token. That is how a
+    /// rebuilt cluster answers until its backup is restored.
     pub fn is_outage(&self) -> bool {
         // The client's cluster counts as replaced if another cluster answered and no address was
         // unresponsive. If an address was unresponsive, the client's cluster may still come back there, so
         // waiting may help. Waiting never helps after `aspen-node recover`, which permanently gives the
         // cluster a new ID.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
-        self.is_unavailable() && !is_replaced && !self.is_permanent()
+        let is_rebuilding =
+            matches!(self, Self::Refused { error, .. } if error.details.contains_key(OTHER_CLUSTER));
+        is_rebuilding || self.is_unavailable() && !is_replaced && !self.is_permanent()
     }
 
     /// Whether the client will never reach its cluster again: the cluster was recovered, or the client's only

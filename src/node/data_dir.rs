@@ -26,6 +26,10 @@ pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 /// stable, because a command may be of a newer build than the running node.
 pub(crate) const COMMAND_SOCKET_NAME: &str = "commands.sock";
 
+/// The name of the socket on which a starting node tells those commands what it waits for. It must stay
+/// stable.
+pub(crate) const WAITING_SOCKET_NAME: &str = "waiting.sock";
+
 const LOCK_FILE_NAME: &str = "lock";
 
 /// The subdirectory of the data directory in which an embedded Hiqlite node keeps its data. The name must
@@ -51,6 +55,7 @@ const NEUTRAL_NAMES: &[&str] = &[
     LOCK_FILE_NAME,
     ENDPOINT_FILE_NAME,
     COMMAND_SOCKET_NAME,
+    WAITING_SOCKET_NAME,
     "endpoint.new",
     "in-memory.new",
     "iroh-secret-key.new",

@@ -1,14 +1,16 @@
 //! How far a node has come in its start or its stop, and what a program that embeds it can use meanwhile.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use aspen_access::unix_socket::SocketFile;
 use aspen_model::Peer;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
 use aspen_service::replica::standing::Standing;
-use tokio::io::DuplexStream;
+use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::readiness::Readiness;
@@ -43,6 +45,20 @@ impl Stage {
             // The node's runtime has ended, so its stage changes.
             std::future::pending::<()>().await;
         }
+    }
+}
+
+/// Answers each connection to the socket at `path` with one line, which says what the starting node waits
+/// for. The commands that a host lends out ask there if the node's own socket is not open.
+pub(crate) async fn explain_wait(path: PathBuf, stage: watch::Receiver<Stage>) {
+    // The socket of the commands lies in the same directory, so the start fails later with the same cause.
+    let Ok(mut socket) = SocketFile::listen(&path, 0o600, None).await else { return };
+    while let Ok(mut stream) = socket.accept().await {
+        let reason = match &*stage.borrow() {
+            Stage::WaitsForCluster(status) => status.message(),
+            _ => "it is starting".to_owned(),
+        };
+        stream.write_all(format!("{reason}\n").as_bytes()).await.ok();
     }
 }
 

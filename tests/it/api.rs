@@ -1,6 +1,7 @@
 //! What clients get from the HTTP and gRPC APIs, and how they find a node and stay connected to it.
 
 mod authors;
+mod client_permissions;
 mod conditional_writes;
 mod connections;
 mod discovery;

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod bench;
+mod configuration_in_git;
 mod contexts;
 mod etcd_habits;
 mod everyday;

@@ -81,6 +81,9 @@ fn denied_user(user: &User, attempt: String) -> ApiError {
 
 fn describe_attempt(range: &KeyRange, access: Access) -> String {
     let verb = if matches!(access, Access::Read) { "read" } else { "write" };
+    if *range == KeyRange::all() {
+        return format!("{verb} all keys");
+    }
     let noun = if range.is_key() { "the key" } else { "the range of keys that starts at" };
     let key = String::from_utf8_lossy(&range.key[..range.key.len().min(QUOTED_KEY_MAX_BYTES)]);
     format!("{verb} {noun} '{}'", key.escape_debug())

@@ -45,7 +45,7 @@ impl ApiError {
             Self::WrongContentType { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::UnknownPath { .. } | Self::NoSuchKey => StatusCode::NOT_FOUND,
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
-            Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
+            Self::Unauthorized { .. } | Self::NotAdmittedByOtherCluster => StatusCode::UNAUTHORIZED,
             Self::TooMany { .. } | Self::OpenFull { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::OtherCluster { .. } => StatusCode::MISDIRECTED_REQUEST,
             Self::FromPage { .. }
@@ -125,6 +125,10 @@ impl ApiError {
                 (code::UNKNOWN_PATH, "see docs/http-api.md or GET /openapi.json for the valid paths")
             }
             Self::NoSuchKey => ("no_such_key", "check the key, which must be percent-encoded in the query"),
+            Self::NotAdmittedByOtherCluster => (
+                code::NOT_ADMITTED,
+                "check the address. If the cluster is being rebuilt there, restore its backup, which brings the token back",
+            ),
             Self::WrongMethod { .. } => {
                 ("wrong_method", "use a method that the response header 'allow' lists")
             }
@@ -216,6 +220,7 @@ impl ApiError {
                     ("succeeded", (*succeeded).into()),
                 ]
             }
+            Self::NotAdmittedByOtherCluster => vec![(OTHER_CLUSTER, true.into())],
             Self::RevokedButAdmitted { .. } => vec![("applied", true.into())],
             Self::BinaryChange { revision } => {
                 vec![("reason", self.to_string().into()), ("revision", (*revision).into())]

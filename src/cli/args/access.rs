@@ -16,6 +16,15 @@ pub enum ClientCommand {
     Add(AddClientArgs),
     /// List the clients and their permissions
     List,
+    /// Show one client's permissions and its credential
+    #[command(after_help = "Examples:\n  aspen client show app")]
+    Show {
+        /// The client's name
+        name: String,
+    },
+    /// Add or remove permissions of a client, which keeps its token or key
+    #[command(after_help = CHANGE_HELP)]
+    Change(ChangeClientArgs),
     /// Give a client a new token with the same permissions, and end its old one
     #[command(after_help = ROTATE_HELP)]
     Rotate {
@@ -42,6 +51,9 @@ pub struct AddClientArgs {
     /// Grant access to the keys with this prefix; repeatable
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub prefix: Vec<String>,
+    /// Allow reads and watches of the keys with this prefix; repeatable
+    #[arg(long, value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub read_prefix: Vec<String>,
     /// Grant access to the keys from FROM (inclusive) to TO (exclusive); repeatable
     #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
     pub range: Vec<String>,
@@ -63,6 +75,38 @@ pub struct AddClientArgs {
     /// Time within which the ticket must be used, such as 30m or 7d [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = ticket_ttl_s, group = "credential")]
     pub ttl: Option<u64>,
+}
+
+/// Arguments of `aspen client change`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("changes").multiple(true).required(true))]
+pub struct ChangeClientArgs {
+    /// The client's name
+    pub name: String,
+    /// Allow reads and writes of the keys with this prefix; repeatable
+    #[arg(long, group = "changes", value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub add_prefix: Vec<String>,
+    /// Allow only reads and watches of the keys with this prefix; repeatable
+    #[arg(long, group = "changes", value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub add_read_prefix: Vec<String>,
+    /// Remove a prefix of either kind; '' removes the permission for all keys; repeatable
+    #[arg(long, group = "changes", value_name = "PREFIX")]
+    pub remove_prefix: Vec<String>,
+    /// Grant access to the keys from FROM (inclusive) to TO (exclusive); repeatable
+    #[arg(long, group = "changes", num_args = 2, value_names = ["FROM", "TO"])]
+    pub add_range: Vec<String>,
+    /// Remove this range; repeatable
+    #[arg(long, group = "changes", num_args = 2, value_names = ["FROM", "TO"])]
+    pub remove_range: Vec<String>,
+    /// Grant the permissions of this role; repeatable
+    #[arg(long, group = "changes", value_name = "ROLE")]
+    pub add_role: Vec<String>,
+    /// Remove this role; repeatable
+    #[arg(long, group = "changes", value_name = "ROLE")]
+    pub remove_role: Vec<String>,
+    /// Forbid all writes, or with --read-only=false allow them again
+    #[arg(long, group = "changes", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub read_only: Option<bool>,
 }
 
 /// Arguments of `aspen ca` and `aspen token`.
@@ -99,14 +143,22 @@ pub struct ConnectArgs {
 }
 
 const ADD_HELP: &str = "\
-Without --prefix, --range and --role, the client may use all keys. Administration requires --role root.
+Without a prefix, a range or a role, the client may use all keys. Administration requires --role root.
 A ticket admits the first machine that uses it. Tickets and tokens are shown only once.
 
 Examples:
   aspen client add laptop --role root
   aspen client add ci --prefix builds/
-  aspen client add app --prefix /app/ --token --out app
+  aspen client add app --prefix /app/ --read-prefix /web/ --token --out app
   aspen client add dashboard --read-only --token > dashboard.token";
+
+const CHANGE_HELP: &str = "\
+The change applies at once, also to the client's open watches. It is one step, and keeps all permissions that it does
+not name. A client that loses its last permission may use no key. It needs cluster version 7.
+
+Examples:
+  aspen client change app --add-read-prefix /web/
+  aspen client change app --remove-prefix /old/ --add-prefix /new/";
 
 const ROTATE_HELP: &str = "\
 The old token ends at once, so give the program its new one next. A token file is replaced only if it holds this

@@ -1,14 +1,10 @@
 //! Arguments of the commands that manage the cluster, its nodes and its join tickets.
 
-use std::path::{Path, PathBuf};
-
-use aspen_client::Address;
 use aspen_model::{NodeId, TicketId, limits};
 use clap::{Args, Subcommand};
 
 use super::duration::ticket_ttl_s;
 use super::member_ref::MemberRef;
-use super::restore::RestoreUsers;
 
 /// Arguments of `aspen ui`.
 #[derive(Debug, Args)]
@@ -27,79 +23,6 @@ pub enum UpgradeCommand {
     /// End the downgrade window and raise the cluster version now; the previous release cannot be reinstalled
     /// afterwards
     Finalize,
-}
-
-/// Arguments of `aspen import`.
-#[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("of_file").args(["file", "overwrite", "replace", "include_longer_names", "dry_run", "diff", "exit_code"]).multiple(true).conflicts_with_all([
-    "old", "once", "plain", "source_user", "source_password_file", "source_ca_cert", "source_cert", "source_cert_key",
-]))]
-pub struct ImportArgs {
-    /// Client URL of the source etcd, at which it serves gRPC
-    #[arg(value_name = "http://HOST:PORT", required_unless_present = "file", value_parser = source_address)]
-    pub old: Option<Address>,
-    /// Import this file of `aspen export` instead, or - for standard input
-    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
-    pub file: Option<PathBuf>,
-    /// With --file, also write the keys whose values differ, and delete none; by default, only missing keys
-    /// are added
-    #[arg(long, conflicts_with = "replace")]
-    pub overwrite: bool,
-    /// Like --overwrite, and also delete the keys of the file's prefix that the file lacks
-    #[arg(long)]
-    pub replace: bool,
-    /// Let --replace delete longer names too, such as config-test for the prefix config
-    #[arg(long, requires = "replace")]
-    pub include_longer_names: bool,
-    /// With --file, list the keys that differ, without changing them
-    #[arg(long)]
-    pub dry_run: bool,
-    /// With --dry-run, also show the values: - marks the cluster's lines, and + those of the file
-    #[arg(long, requires = "dry_run")]
-    pub diff: bool,
-    /// With --dry-run, exit with 1 if the keys of the file's prefix differ from the file in any way
-    #[arg(long, requires = "dry_run")]
-    pub exit_code: bool,
-    /// Exit after the initial copy, and jump past the source's revisions; the copied leases then expire
-    /// unless applications renew them
-    #[arg(long)]
-    pub once: bool,
-    /// Copy only the keys and their leases, by ordinary writes, which need no administrator. Revisions,
-    /// versions and the order of locks change
-    #[arg(long)]
-    pub plain: bool,
-    /// What to do with the source's users and roles [default: add if the cluster has no users or clients]
-    #[arg(long, value_name = "ACTION", conflicts_with = "file")]
-    pub users: Option<RestoreUsers>,
-    /// Log in to the source as this user; only root can read its users and roles
-    #[arg(long, value_name = "NAME", requires = "source_password_file")]
-    pub source_user: Option<String>,
-    /// File that contains the password of --source-user
-    #[arg(long, value_name = "FILE", requires = "source_user")]
-    pub source_password_file: Option<PathBuf>,
-    /// PEM file with the CA certificates of the source [default: --ca-cert]
-    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
-    pub source_ca_cert: Option<PathBuf>,
-    /// PEM file with a client certificate for the source [default: --cert]
-    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
-    pub source_cert: Option<PathBuf>,
-    /// PEM file with the private key of --source-cert [default: the file of --source-cert]
-    #[arg(long, value_name = "FILE", requires = "source_cert", value_parser = super::home_path())]
-    pub source_cert_key: Option<PathBuf>,
-}
-
-/// Parses the address of the etcd to import from. Refuses text that is probably a file name: the path of an
-/// existing file, or any text without a colon, which has neither a scheme nor a port.
-fn source_address(text: &str) -> Result<Address, String> {
-    if !text.contains(':') || Path::new(text).is_file() {
-        return Err("it is no URL such as http://old:2379; to import a file, pass it with --file".to_owned());
-    }
-    let address = text.parse::<Address>().map_err(|error| error.to_string())?;
-    // Require a port. Without one, the address would get Aspen's default port, which differs from etcd's.
-    if !text.starts_with("unix:") && !text.contains(address.authority()) {
-        return Err("it needs a port, as in http://old:2379".to_owned());
-    }
-    Ok(address)
 }
 
 /// A command about tickets.

@@ -20,6 +20,15 @@ pub enum ContextCommand {
         #[arg(long)]
         replace: bool,
     },
+    /// Change the settings that you pass, such as --addr, and keep the context's others
+    #[command(
+        after_help = "Examples:\n  aspen context change home --addr https://berlin,https://paris,https://oslo"
+    )]
+    Change {
+        /// The context's name
+        #[arg(value_parser = name)]
+        name: String,
+    },
     /// Make a context the current one, which commands use by default
     Use {
         /// The context's name, or none to use no context

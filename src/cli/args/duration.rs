@@ -45,3 +45,10 @@ pub(super) fn chain_length(text: &str) -> Result<Duration, String> {
     let length = parse(text).filter(|length| allowed.contains(length));
     length.ok_or_else(|| "expected a duration such as 6h or 1d, from 1s to 7d".to_owned())
 }
+
+/// Parses the time within which a job is not repeated. The longest is enough for a yearly job.
+pub(super) fn period(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(366 * DAY_S);
+    let period = parse(text).filter(|period| allowed.contains(period));
+    period.ok_or_else(|| "expected a duration such as 30m, 12h or 6d, from 1s to 366d".to_owned())
+}

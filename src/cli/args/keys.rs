@@ -3,13 +3,12 @@
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use aspen_backup::history::AuthorName;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::backup::SourceArgs;
-use super::duration::{lease_ttl_s, lock_ttl_s, wait_or_zero};
+use super::duration::{lease_ttl_s, lock_ttl_s};
 use super::moment::Moment;
 
 /// Arguments of `aspen get`.
@@ -17,20 +16,6 @@ use super::moment::Moment;
 pub struct GetArgs {
     /// The key
     pub key: OsString,
-    /// Which state is read.
-    #[command(flatten)]
-    pub state: StateArgs,
-}
-
-/// Arguments of `aspen export`.
-#[derive(Debug, Args)]
-pub struct ExportArgs {
-    /// Export the keys with this prefix
-    #[arg(long, value_name = "PREFIX")]
-    pub prefix: OsString,
-    /// Succeed even if no key has the prefix
-    #[arg(long)]
-    pub allow_empty: bool,
     /// Which state is read.
     #[command(flatten)]
     pub state: StateArgs,
@@ -219,38 +204,6 @@ pub struct WatchArgs {
     pub command: Vec<OsString>,
 }
 
-/// Arguments of `aspen lock`.
-#[derive(Debug, Args)]
-pub struct LockArgs {
-    /// The name of the lock
-    pub name: OsString,
-    /// TTL of the lock's lease: the lock expires after this time if this machine fails
-    #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = lock_ttl_s)]
-    pub ttl: u64,
-    /// Exit with 1 and name the holder if the lock is not free within this time, which may be 0 [default: no
-    /// limit]
-    #[arg(long, value_name = "TIME", value_parser = wait_or_zero)]
-    pub wait: Option<Duration>,
-    /// The name under which others see this holder, such as the machine's
-    #[arg(long, value_name = "TEXT")]
-    pub holder: Option<OsString>,
-    /// Command to run while the lock is held
-    #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub command: Vec<OsString>,
-}
-
-/// Arguments of `aspen elect`.
-#[derive(Debug, Args)]
-pub struct ElectArgs {
-    /// The name of the election
-    pub name: OsString,
-    /// The value to publish as leader, such as this machine's address
-    pub value: OsString,
-    /// TTL of the campaign's lease: leadership expires after this time if this machine fails
-    #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = lock_ttl_s)]
-    pub ttl: u64,
-}
-
 /// A command about leases. Their ids are hexadecimal, as `etcdctl` has them.
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
@@ -273,7 +226,7 @@ pub enum LeaseCommand {
         #[arg(value_parser = hexadecimal)]
         id: u64,
     },
-    /// List all leases
+    /// List all leases; on a terminal, with their times and keys
     List,
     /// Revoke a lease, and delete its keys
     #[command(aliases = ["delete", "remove", "del"])]

@@ -25,7 +25,8 @@ const USER_ACTION: &str = "log in with --user NAME and that user's current passw
 const INIT_ACTION: &str = "check the address, and the node with `systemctl status aspen`. Nodes with initial_cluster need no init, and open their client ports only once they have a cluster. Their logs say what they wait for, and how to let them form a new, empty one";
 
 /// The advice printed if the node of a host that lends out the command does not answer.
-const HOST_ACTION: &str = "check that the program runs with the same data directory, and calls `command_socket` on its builder. A node that waits for its cluster has no socket yet, and says so in the program's log";
+const HOST_ACTION: &str =
+    "check that the program runs with the same data directory, and calls `command_socket` on its builder";
 
 /// The advice printed if a command fails after the cluster has applied its request.
 const APPLIED_ACTION: &str = "read the current state instead of repeating the command. If a new token or ticket was lost, revoke it and create another";
@@ -67,8 +68,11 @@ impl CliError {
                 "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",
             ),
             Self::NodeWaits { source, .. } => {
-                let action =
-                    "follow the node with `journalctl -fu aspen`, or wait for it with `aspen wait-ready`";
+                let action = if host::is_lending() {
+                    "follow the node in the program's log, or wait for it with `aspen wait-ready`"
+                } else {
+                    "follow the node with `journalctl -fu aspen`, or wait for it with `aspen wait-ready`"
+                };
                 return caused_by(source, action.to_owned());
             }
             Self::ConsolePort(_) => ("bad_listen", "check that the loopback interface is up"),
@@ -107,7 +111,8 @@ impl CliError {
                 return cause.with_message(self.to_string());
             }
             Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
-            Self::LockHeld { action, .. } => ("lock_held", *action),
+            Self::Lock(error) => error.code_and_action(),
+            Self::UnknownClient { .. } => (code::NOT_FOUND, "pass a name that `aspen client list` shows"),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::TicketAsToken { source, .. } => return caused_by(source, TICKET_ACTION.to_owned()),
             Self::LocalNode(error) => {
@@ -245,10 +250,7 @@ impl CliError {
                 "bad_backup",
                 "pass a chain of this cluster, or copy keys from that one with `aspen restore DIRECTORY --prefix PREFIX --rev REVISION`",
             ),
-            Self::Drift { .. } => (
-                "drift",
-                "import the file with --replace, or export the prefix again. An import changes no key that has a lease",
-            ),
+            Self::Import(error) => error.code_and_action(),
             Self::PartlyRestored { command, revision, previous, source, .. } => {
                 let mut cause = source.body();
                 cause.details.insert("source_revision".to_owned(), (*revision).into());

@@ -19,6 +19,10 @@ pub(crate) enum ContextCommandError {
     WithoutTls { address: Address },
     #[error("found no regular file at {}; nothing was saved", printable::secret_path(path))]
     NotAFile { path: PathBuf },
+    #[error("the new context would lack the {flag} that {name} has now; nothing was saved")]
+    WouldDrop { name: String, flag: &'static str },
+    #[error("no flag says what to change; nothing was saved")]
+    NoChange,
     #[error("the context {name} already exists; nothing was saved")]
     Exists { name: String },
     #[error(
@@ -58,7 +62,16 @@ impl ContextCommandError {
             Self::NotAFile { .. } => {
                 ("bad_input", "pass the path of a file that stays, because each command reads it again")
             }
-            Self::Exists { .. } => ("bad_context", "choose another name, or add --replace"),
+            Self::Exists { .. } => {
+                ("bad_context", "choose another name, add --replace, or use `aspen context change`")
+            }
+            Self::WouldDrop { .. } => (
+                "bad_context",
+                "to change some settings and keep the others, use `aspen context change`. To drop that one, run `aspen context remove` first",
+            ),
+            Self::NoChange => {
+                ("bad_input", "pass the new settings, such as the members' addresses with --addr")
+            }
             Self::NoHome => ("bad_output", "set HOME or XDG_CONFIG_HOME to an absolute path"),
             Self::Unwritable { .. } => ("bad_output", "check the owner of its directory, and the free space"),
         }

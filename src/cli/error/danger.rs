@@ -10,6 +10,8 @@ pub(crate) enum Danger {
     LongerNames { key: String },
     #[error("no key has this prefix; nothing was exported")]
     EmptyExport,
+    #[error("the export would overwrite or delete files, such as {}; nothing was changed", path.display())]
+    FilesReplaced { path: std::path::PathBuf },
     #[error("the period ends before it starts")]
     ReversedPeriod,
     #[error("the output is secret, and goes to a file that other users can read; the command was not run")]
@@ -46,6 +48,9 @@ impl Danger {
                 "end the prefix with its separator, such as /. To change those keys too, add --include-longer-names"
             }
             Self::EmptyExport => "check the prefix. To export no keys, add --allow-empty",
+            Self::FilesReplaced { .. } => {
+                "check that the directory holds only these keys, and that git has its changes. Then add --replace"
+            }
             Self::ReversedPeriod => "swap its start and its end",
             Self::ExposedOutput => {
                 "redirect the output to a file of your own. To write this file anyway, pipe the output through `cat`"

@@ -9,6 +9,7 @@ use aspen_client::ClientError;
 
 use super::CliError;
 use super::edit::EditError;
+use super::lock::LockError;
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +33,17 @@ pub enum Exit {
     /// The exit code of a program that `aspen` has run for the user. If a signal killed that program, it is
     /// 128 plus the signal's number.
     Command(u8),
+}
+
+impl Exit {
+    /// Returns the exit with a code that the user has chosen.
+    fn of_code(code: u8) -> Self {
+        match code {
+            0 => Self::Done,
+            1 => Self::NotFound,
+            _ => Self::Command(code),
+        }
+    }
 }
 
 impl From<Exit> for u8 {
@@ -76,10 +88,17 @@ impl CliError {
             | Self::NoSuchPastKey { .. }
             | Self::NothingToRestore { .. }
             | Self::NothingDeleted { .. } => Exit::NotFound,
-            Self::KeyExists { .. } | Self::LockHeld { .. } | Self::Edit(EditError::Conflict { .. }) => {
+            Self::Lock(error) => match *error {
+                LockError::Held { exit_code, .. } | LockError::Skipped { exit_code, .. } => {
+                    Exit::of_code(exit_code)
+                }
+                LockError::Blocked { .. } => Exit::NotFound,
+                LockError::BadLastStart { .. } => Exit::Usage,
+            },
+            Self::UnknownClient { .. } | Self::KeyExists { .. } | Self::Edit(EditError::Conflict { .. }) => {
                 Exit::NotFound
             }
-            Self::Undo(_) | Self::Drift { .. } | Self::AfterFailedComparison(_) => Exit::NotFound,
+            Self::Undo(_) | Self::Import(_) | Self::AfterFailedComparison(_) => Exit::NotFound,
             Self::Unsaved { source, .. } | Self::CannotUndo { source, .. } => source.exit(),
             Self::UnreadKeys { source, .. } | Self::NoPeriod { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,

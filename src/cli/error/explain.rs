@@ -9,10 +9,10 @@ use aspen_transport::ticket::is_ticket;
 
 use super::CliError;
 use super::context::ContextCommandError;
-use crate::args::Globals;
 use crate::host;
 use crate::local_node::error::LocalNodeError;
-use crate::sources::{Setting, Source};
+use crate::target::Target;
+use crate::target::sources::{Setting, Source};
 
 /// The advice for a client's token that the cluster does not know. The node's own advice is a command that
 /// would be sent with that token.
@@ -27,58 +27,55 @@ const JOB_ACTION: &str = "pass --context or --addr in the job, to name the clust
 impl CliError {
     /// If an address or a credential can have caused this error, returns an error that says where it came
     /// from.
-    pub(crate) fn explain_sources(self, globals: &Globals) -> Self {
+    pub(crate) fn explain_sources(self, target: &Target) -> Self {
         let listed =
             |settings: Vec<Setting>| Vec::from_iter(settings.iter().map(Setting::to_string)).join(", ");
         // A command may read other token files too. A pipe cannot be read a second time.
         let is_unusable = |path: &Path| !path.is_file() || HttpToken::read(path).is_err();
         let of_parent = || {
             let origin =
-                globals.parent.as_ref().map(|it| format!("this command's parent is {}", it.description));
+                target.parent.as_ref().map(|it| format!("this command's parent is {}", it.description));
             (origin.unwrap_or_default(), Some(JOB_ACTION))
         };
         let (origin, action) = match &self {
             Self::Client(ClientError::OtherCluster { outcome_unknown: None, .. })
-                if globals.parents_cluster().is_some() =>
+                if target.parents_cluster().is_some() =>
             {
                 of_parent()
             }
-            Self::Context(ContextCommandError::Load(ContextError::Unknown { .. }))
-                if globals.context.is_none() && globals.parents_cluster().is_some() =>
+            Self::Context(ContextCommandError::Load(ContextError::Unknown { name, .. }))
+                if target.parent.as_ref().is_some_and(|parent| parent.context.as_ref() == Some(name))
+                    && target.parents_cluster().is_some() =>
             {
                 of_parent()
             }
             Self::Client(ClientError::Unreachable { cause, .. }) if cause.is_handshake_failure() => {
-                (listed(globals.tls_settings()), None)
+                (listed(target.tls_settings()), None)
             }
-            Self::Client(ClientError::Unreachable { outcome_unknown, .. }) => {
-                match globals.address_source() {
-                    Source::Default
-                        if outcome_unknown.is_none() && std::env::var_os("SUDO_USER").is_some() =>
-                    {
-                        ("the default address".to_owned(), Some(SUDO_ACTION))
-                    }
-                    source @ (Source::Variable(_) | Source::Context(_)) => {
-                        (format!("address from {source}"), None)
-                    }
-                    _ => return self,
+            Self::Client(ClientError::Unreachable { outcome_unknown, .. }) => match target.address_source() {
+                Source::Default if outcome_unknown.is_none() && std::env::var_os("SUDO_USER").is_some() => {
+                    ("the default address".to_owned(), Some(SUDO_ACTION))
                 }
-            }
+                source @ (Source::Variable(_) | Source::Context(_)) => {
+                    (format!("address from {source}"), None)
+                }
+                _ => return self,
+            },
             Self::Client(error) => match error.code() {
-                code::NOT_ADMITTED if globals.token_file.is_some() && !error.is_outcome_unknown() => {
-                    (listed(globals.login_settings()), Some(STALE_TOKEN_ACTION))
+                code::NOT_ADMITTED if target.token_file.is_some() && !error.is_outcome_unknown() => {
+                    (listed(target.login_settings()), Some(STALE_TOKEN_ACTION))
                 }
                 code::NOT_ADMITTED
                 | code::UNAUTHORIZED
                 | code::UNAUTHENTICATED
                 | code::PERMISSION_DENIED
-                | code::NOT_OPERATOR => (listed(globals.login_settings()), None),
+                | code::NOT_OPERATOR => (listed(target.login_settings()), None),
                 _ => return self,
             },
-            Self::Token(_) if globals.token_file.as_deref().is_some_and(is_unusable) => {
-                (listed(globals.login_settings()), None)
+            Self::Token(_) if target.token_file.as_deref().is_some_and(is_unusable) => {
+                (listed(target.login_settings()), None)
             }
-            Self::Build(BuildError::Tls(_)) => (listed(globals.tls_settings()), None),
+            Self::Build(BuildError::Tls(_)) => (listed(target.tls_settings()), None),
             _ => return self,
         };
         if origin.is_empty() { self } else { Self::WithOrigin { origin, action, source: Box::new(self) } }
@@ -101,14 +98,14 @@ impl CliError {
 
     /// If an unusable file of the local node can have caused this error, returns an error that names that
     /// file.
-    pub(crate) fn explain_local_node(self, globals: &Globals) -> Self {
-        let Some(problem) = globals.local_problem() else { return self };
+    pub(crate) fn explain_local_node(self, target: &Target) -> Self {
+        let Some(problem) = target.local_problem() else { return self };
         let lacks_address = matches!(problem, LocalNodeError::Settings { .. });
         let is_cause = match &self {
             Self::Client(error) if error.is_outcome_unknown() => false,
             Self::Client(ClientError::Unreachable { cause, .. }) => lacks_address || cause.is_certificate(),
             Self::Client(error) if matches!(error.code(), code::UNAUTHORIZED | code::UNAUTHENTICATED) => {
-                globals.token_file.is_none() && globals.login.is_none()
+                target.token_file.is_none() && target.login.is_none()
             }
             Self::Client(error) => error.code() == code::TLS_REQUIRED,
             Self::NotReady { .. } | Self::NoNodeToInit(_) => lacks_address,

@@ -10,6 +10,7 @@ use aspen_client::printable::may_be_secret;
 use super::call::{split_flag, without_password};
 use crate::args::{Cli, Globals};
 use crate::hints::{Reach, Words, quoted};
+use crate::target::{Certificates, Target};
 
 /// The global flags of `aspen` that take a value, except `--user`, whose value may contain a password and is
 /// handled separately.
@@ -120,41 +121,42 @@ impl Connection {
     /// Builds the `aspen` command line that runs `command` with these global flags. Returns `None` if `aspen`
     /// would reject that line too.
     pub(super) fn aspen(&self, command: &Words) -> Option<String> {
-        let globals = self.globals()?;
+        let target = self.target()?;
         let flags =
             Words::default().flag("--timeout", self.values.get("--timeout")).switch("--json", self.json);
         let words = flags.then(command.as_slice());
         // clap returns `--version` and `--help` as errors, although they are valid. Unlike real errors, they
         // are printed to the standard output.
         let is_valid = words.parse::<Cli>().err().is_none_or(|error| !error.use_stderr());
-        is_valid.then(|| Reach::of(&globals).aspen(&words))
+        is_valid.then(|| Reach::of(&target).aspen(&words))
     }
 
     /// Builds the `etcdctl` command line that runs `command` with these global flags. It always includes
     /// `--endpoints`, because the default ports of the two programs differ.
     pub(super) fn etcdctl(&self, command: &Words) -> Option<String> {
-        let globals = self.globals()?;
-        let endpoints: Vec<_> = globals.addresses().iter().map(ToString::to_string).collect();
+        let target = self.target()?;
+        let endpoints: Vec<_> = target.addresses().iter().map(ToString::to_string).collect();
         let words = Words::of(&["etcdctl", "--endpoints", &endpoints.join(",")])
-            .flag("--cacert", globals.ca_cert.as_ref())
-            .flag("--cert", globals.cert.as_ref())
-            .flag("--key", globals.cert_key.as_ref().or(globals.cert.as_ref()))
-            .flag("--command-timeout", globals.timeout.map(|timeout| format!("{}ms", timeout.as_millis())))
+            .flag("--cacert", target.ca_cert.as_ref())
+            .flag("--cert", target.cert.as_ref())
+            .flag("--key", target.cert_key.as_ref().or(target.cert.as_ref()))
+            .flag("--command-timeout", target.timeout.map(|timeout| format!("{}ms", timeout.as_millis())))
             .flag("--write-out", self.json.then_some("json"))
-            .flag("--user", globals.user.as_ref())
+            .flag("--user", target.user.as_ref().map(|user| without_password(user.as_ref())))
             .then(self.foreign.as_slice())
             .then(command.as_slice());
         // If there is a token file and no `--user`, make `etcdctl` log in as root with the token as the
         // password. Pass the token in an environment variable, because an argument would be visible in the
         // process list.
-        let token_file = globals.token_file.filter(|file| globals.user.is_none() && !may_be_secret(file));
+        let token_file =
+            target.token_file.as_ref().filter(|file| target.user.is_none() && !may_be_secret(file));
         let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
         Some(format!("{}{words}", user.unwrap_or_default()))
     }
 
     /// Parses the collected flag values as `aspen`'s global flags, with defaults from variables and the
     /// context. Returns `None` if they are invalid.
-    fn globals(&self) -> Option<Globals> {
+    fn target(&self) -> Option<Target> {
         let mut values = self.values.clone();
         // If a certificate flag is given, `etcdctl` uses TLS even for an endpoint without a scheme. Add
         // `https://` to such endpoints, so that `aspen` does the same.
@@ -167,9 +169,8 @@ impl Connection {
         }
         let words =
             values.iter().fold(Words::default(), |words, (flag, value)| words.flag(flag, Some(value)));
-        let mut globals: Globals = words.parse().ok()?;
-        globals.apply_context().ok()?;
-        Some(globals)
+        let (target, resolved) = Target::resolve(&words.parse::<Globals>().ok()?, Certificates::ForCluster);
+        resolved.ok().map(|()| target)
     }
 }
 

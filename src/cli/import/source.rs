@@ -30,8 +30,9 @@ use tokio::time::Instant;
 use super::grpc::{Connection, Failure};
 use super::history::{History, RANGE, probe};
 use super::progress::Progress;
-use crate::args::{Globals, ImportArgs};
+use crate::args::ImportArgs;
 use crate::error::CliError;
+use crate::target::Target;
 
 /// Timeout for one attempt at a call to the source, including connecting and logging in. A shorter
 /// `--timeout` overrides it.
@@ -89,17 +90,13 @@ pub(super) struct SourceStore<'t> {
 impl<'t> SourceStore<'t> {
     /// Creates the client from the command-line flags, and reads the password and TLS files that they name.
     /// It does not connect yet.
-    pub(super) fn new(
-        args: &ImportArgs,
-        globals: &Globals,
-        progress: Progress<'t>,
-    ) -> Result<Self, CliError> {
+    pub(super) fn new(args: &ImportArgs, target: &Target, progress: Progress<'t>) -> Result<Self, CliError> {
         let source = args.old.as_ref().expect("a URL is required without --file");
         let password = args.source_password_file.as_deref().map(|path| secret_file::read_once(path, None));
         let identity =
             args.source_cert.clone().map(|cert| (cert.clone(), args.source_cert_key.clone().unwrap_or(cert)));
         // The source is not among a context's addresses, so it gets only the files of flags and variables.
-        let given = globals.given();
+        let given = target.given();
         let shared = aspen_client::environment::tls_files(given.ca_cert, given.cert, given.cert_key);
         let files = TlsFiles {
             authorities: args.source_ca_cert.clone().or(shared.authorities),
@@ -117,8 +114,8 @@ impl<'t> SourceStore<'t> {
             connection: Mutex::default(),
             history: History::default(),
             progress,
-            timeout: globals.timeout,
-            outage_timeout: Cell::new(globals.timeout.unwrap_or(COPY_OUTAGE_TIMEOUT)),
+            timeout: target.timeout,
+            outage_timeout: Cell::new(target.timeout.unwrap_or(COPY_OUTAGE_TIMEOUT)),
             unavailable_since: Cell::default(),
         })
     }

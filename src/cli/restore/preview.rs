@@ -44,7 +44,7 @@ pub(super) async fn run(
         Rules { replaces: true, is_dry_run: true, shows_values: args.diff, ..Rules::of(Basis::FullRestore) };
     let old = Rows::of_backup(source, KeyRange::all().into())?;
     let mut plan = undo::Plan::new(client, old, current, None, rules).await?;
-    let printed = report::print(terminal, &mut plan).and_then(|()| terminal.flush());
+    let printed = report::print(terminal, &mut plan, None).and_then(|()| terminal.flush());
     terminal.note("a full restore also replaces all leases, and ends the history and all watches");
     users.predict(terminal);
     let keys = plan.tally.sum(&[Action::Overwrite, Action::Delete, Action::Unchanged]);

@@ -1,13 +1,14 @@
 //! Prints, as text or JSON, the changes of a command that writes selected keys: `aspen restore` of some keys,
-//! `aspen import --file` or `aspen undo`.
+//! `aspen import` of files, or `aspen undo`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use aspen_backup::history::AuthorName;
 use aspen_backup::selection::Selector;
 use aspen_backup::undo::{Action, Basis, Change, Plan, Revisions, Tally};
 use aspen_client::KvClient;
-use aspen_model::key_count;
+use aspen_model::{Revision, key_count};
 use aspen_store::suggest::PLACEHOLDER;
 use bytes::Bytes;
 use serde_json::json;
@@ -23,7 +24,7 @@ use crate::output::{Encoded, Terminal, readable};
 /// Returns the two texts for an action: its label beside each key in the list, and its description in the
 /// summary.
 fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
-    // `aspen import --file` gets its own wording. Its input file has no revision, so a key in the cluster
+    // `aspen import` gets its own wording. Its input has no revision, so a key in the cluster
     // cannot be described as "changed since" the file was exported.
     let is_import = plan.rules.basis == Basis::Export;
     // Whether the texts must not suggest `--replace`. `aspen undo` has no such flag, and the other commands
@@ -58,11 +59,16 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
 
 /// Prints the changes of `plan`, and then a summary. It lists keys that differ between the source and the
 /// cluster, and keys that an undo has skipped or only partly undone, each with its action. JSON output has
-/// that list only for a dry run or an undo. Values may be secrets, so they are shown only with `--diff`.
-pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
+/// that list only for a dry run, an undo or an import. Values may be secrets, so they are shown only with
+/// `--diff`.
+pub(super) fn print(
+    terminal: &mut Terminal<'_>,
+    plan: &mut Plan,
+    undo: Option<&str>,
+) -> Result<(), CliError> {
     if terminal.is_json() {
-        let has_list = plan.rules.is_dry_run || plan.rules.is_undo();
-        return if has_list { list_as_json(terminal, plan) } else { terminal.json(&plan.tally) };
+        let has_list = plan.rules.is_dry_run || plan.rules.is_undo() || plan.rules.basis == Basis::Export;
+        return if has_list { list_as_json(terminal, plan, undo) } else { terminal.json(&plan.tally) };
     }
     while let Some(Change { action, key, value, current_value, lease, later, restored, .. }) = plan.pop()? {
         let is_leased = plan.rules.basis == Basis::Export && lease != 0;
@@ -77,7 +83,8 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
             diff::print(terminal, current_value.as_deref(), value.as_deref())?;
         }
     }
-    // Print no summary if an undo was refused before it wrote anything. The caller reports an error instead.
+    // Print no summary if the command was refused before it wrote anything. The caller reports an error
+    // instead.
     if plan.refused_key.is_some() && plan.tally.writes == 0 {
         return Ok(());
     }
@@ -85,7 +92,7 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
     print_counts(terminal, plan)
 }
 
-fn list_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
+fn list_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan, undo: Option<&str>) -> Result<(), CliError> {
     write!(terminal.stdout, r#"{{"differences":["#)?;
     let mut has_any = false;
     while let Some(Change { action, key, value, current_value, later, restored, .. }) = plan.pop()? {
@@ -108,7 +115,11 @@ fn list_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliE
         has_any = true;
     }
     let before = if has_any { "\n" } else { "" };
-    Ok(writeln!(terminal.stdout, "{before}],{}", &json!(plan.tally).to_string()[1..])?)
+    let mut summary = json!(plan.tally);
+    if let Some(undo) = undo.filter(|_| plan.rules.basis == Basis::Export) {
+        summary["undo"] = undo.into();
+    }
+    Ok(writeln!(terminal.stdout, "{before}],{}", &summary.to_string()[1..])?)
 }
 
 /// Names what an undo takes back, as in "revisions 7..9 by client web".
@@ -163,12 +174,16 @@ pub(super) fn advise(
     terminal: &mut Terminal<'_>,
     reach: &Reach,
     plan: &Plan,
+    undo_of_writes: Option<&str>,
 ) -> Result<(), CliError> {
     if terminal.is_json() {
         return Ok(());
     }
     if plan.rules.is_dry_run && !plan.fits_one_write() {
         terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
+    }
+    if let Some(id) = plan.tally.plan {
+        terminal.line(&format!("to apply exactly this, pass: --plan {id}"))?;
     }
     // Suggest no undo for the Hiqlite backend, which keeps no history. Its clusters are recognised by having
     // no cluster ID.
@@ -183,18 +198,31 @@ pub(super) fn advise(
         let undo = reach.aspen(&undo);
         terminal.line(&format!("to take back one change and keep later writes, use: {undo}"))?;
     }
-    match plan.tally.own_revisions {
-        Some(own) => {
-            let undo = undo_command(&own.to_string(), &plan.selectors)
-                .switch("--include-leased", plan.writes_leased)
-                .switch("--include-longer-names", plan.rules.includes_longer_names);
-            terminal.line(&format!("to undo this, run: {}", reach.aspen(&undo)))
-        }
+    match undo_of_writes {
+        Some(undo) => terminal.line(&format!("to undo this, run: {undo}")),
         None if plan.tally.writes == 0 => Ok(()),
         None => terminal.line(
             "other clients wrote in between, so an undo of these revisions would cover their writes too",
         ),
     }
+}
+
+/// Builds the command that takes back this command's writes. If other clients have written in between, it
+/// selects this command's author. It is `None` if nothing was written, or if that author cannot be read.
+pub(super) async fn undo_of_writes(client: &KvClient, plan: &Plan) -> Option<Words> {
+    let (first, last) = (plan.tally.first_write?, plan.tally.revision);
+    let author = match plan.tally.own_revisions {
+        Some(_) => None,
+        None => {
+            Some(AuthorName::from(client.revision_authors(last, last).await.ok()?.author(last)?).to_string())
+        }
+    };
+    let revisions = Revisions::after(Revision(first.0 - 1), last)?;
+    let undo = undo_command(&revisions.to_string(), &plan.selectors)
+        .flag("--by", author)
+        .switch("--include-leased", plan.writes_leased)
+        .switch("--include-longer-names", plan.rules.includes_longer_names);
+    Some(undo)
 }
 
 /// Builds the arguments of a suggested `aspen undo REVISIONS` command. They include `selectors` as `--key`,

@@ -1,13 +1,10 @@
-//! `aspen restore` of selected keys, and `aspen import --file`. This module opens two sets of keys: the keys
-//! to restore or import, and the cluster's current keys. [`aspen_backup::undo`] then compares the two sets to
+//! `aspen restore` of selected keys. This module opens two sets of keys: the keys
+//! to restore, and the cluster's current keys. [`aspen_backup::undo`] then compares the two sets to
 //! find the changes to write.
-
-use std::path::Path;
 
 use aspen_backup::Error;
 use aspen_backup::chain::Part;
 use aspen_backup::error::chain::ChainError::{Broken, Hole, NotCovered};
-use aspen_backup::export::{self, EXPORT_MAX_BYTES};
 use aspen_backup::history::{self, Window};
 use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
@@ -17,15 +14,16 @@ use aspen_model::{ClusterId, Revision, code};
 use bytes::Bytes;
 
 use super::report;
-use crate::args::{ImportArgs, RestoreArgs};
+use crate::args::RestoreArgs;
 use crate::error::danger::Danger;
+use crate::error::import::ImportError;
 use crate::error::undo::UndoError;
 use crate::error::{CliError, Exit};
 use crate::hints::Reach;
 use crate::output::{Terminal, cell, readable};
+use crate::past;
 use crate::signals::Interrupts;
 use crate::stored::{Stored, warn_of_conversion};
-use crate::{kv, past};
 
 /// Restores the selected keys from the backup or backup chain `stored`. If that is `None`, they are restored
 /// from the cluster's own history.
@@ -82,31 +80,7 @@ pub(super) async fn run(
     })
 }
 
-pub(crate) async fn import(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    reach: &Reach,
-    path: &Path,
-    args: &ImportArgs,
-) -> Result<Exit, CliError> {
-    let rules = Rules {
-        replaces: args.replace,
-        overwrites: args.overwrite,
-        includes_longer_names: args.include_longer_names,
-        is_dry_run: args.dry_run,
-        shows_values: args.diff,
-        ..Rules::of(Basis::Export)
-    };
-    let (prefix, rows) = export::read(client, &kv::read_input(path, terminal, EXPORT_MAX_BYTES)?).await?;
-    let current =
-        Rows::of_cluster(client, select(vec![Selector::Prefix(prefix)], rules)?, At::EachPage.into()).await?;
-    let mut plan = Plan::new(client, rows, current, None, rules).await?;
-    let done = carry_out(client, terminal, reach, &mut plan).await;
-    let count = plan.tally.sum(&Action::ALL) - plan.tally.counts[&Action::Unchanged];
-    if args.exit_code && count > 0 { Err(CliError::Drift { count }) } else { done }
-}
-
-fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
+pub(super) fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
     // Refuse `--replace` with a selector that matches all keys. An empty prefix may come from an unset shell
     // variable, and would revert the whole store.
     if rules.replaces && selectors.iter().any(Selector::is_blank) {
@@ -220,14 +194,18 @@ pub(crate) async fn carry_out(
     let too_large = if rules.is_dry_run { None } else { write(client, terminal, plan).await? };
     // Return a printing error only after the other errors, so that a closed pipe does not hide a failure of
     // the writes.
-    let printed = report::print(terminal, plan)
-        .and_then(|()| report::advise(client, terminal, reach, plan))
+    let undo = Box::pin(report::undo_of_writes(client, plan)).await.map(|undo| reach.aspen(&undo));
+    let printed = report::print(terminal, plan, undo.as_deref())
+        .and_then(|()| report::advise(client, terminal, reach, plan, undo.as_deref()))
         .and_then(|()| terminal.flush());
     let tally = &plan.tally;
     let count = tally.sum(&[Action::KeepChanged, Action::Conflict]);
     match (too_large, plan.refused_key.as_deref()) {
         (Some(key), _) => {
             Err(CliError::TooLargeToRestore { count: tally.counts[&Action::TooLarge], key: cell(&key) })
+        }
+        (None, Some(key)) if rules.demanded.is_some() => {
+            Err(ImportError::WrittenSincePlan { key: readable(key), has_written: tally.writes > 0 }.into())
         }
         (None, Some(key)) => Err(UndoError::refusal(plan, count, key).into()),
         _ if rules.is_dry_run => printed.map(|()| Exit::Done),

@@ -47,12 +47,13 @@ const ACCEPT_PAUSE_MS: u64 = 100;
 const BODY_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
 /// The headers of a member's response that the browser gets.
-const PASSED_HEADERS: [&str; 8] = [
+const PASSED_HEADERS: [&str; 9] = [
     "cache-control",
     "content-disposition",
     "content-security-policy",
     "content-type",
     "cross-origin-resource-policy",
+    "etag",
     "referrer-policy",
     "x-content-type-options",
     "x-frame-options",

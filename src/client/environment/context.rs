@@ -102,8 +102,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Fills the gaps in these settings from the context `name`. A token or a user replaces the context's
-    /// whole login, and a certificate also replaces its key.
+    /// Fills the gaps in these settings from the context `name`, as [`Self::replacing`] does.
     ///
     /// # Errors
     /// [`ContextError::ForeignAddress`].
@@ -112,26 +111,7 @@ impl Connection {
         if context.has_credential() && !has_ca {
             context.addr.iter_mut().for_each(Address::keep_scheme);
         }
-        let is_other_caller = match &self.user {
-            Some(_) => self.user != context.user,
-            None => self.token_file.is_some(),
-        };
-        if is_other_caller {
-            (context.token_file, context.user, context.password_file) = (None, None, None);
-        }
-        if self.cert.is_some() {
-            context.cert_key = None;
-        }
-        let mut merged = Self {
-            addr: if self.addr.is_empty() { context.addr.clone() } else { self.addr },
-            cluster_id: self.cluster_id.or(context.cluster_id),
-            token_file: self.token_file.or(context.token_file),
-            user: self.user.or(context.user),
-            password_file: self.password_file.or(context.password_file),
-            ca_cert: self.ca_cert.or(context.ca_cert),
-            cert: self.cert.or(context.cert),
-            cert_key: self.cert_key.or(context.cert_key),
-        };
+        let mut merged = self.replacing(context.clone());
         if merged.has_credential() {
             context.addr.iter_mut().for_each(|address| address.protect_credential(merged.ca_cert.as_deref()));
         }
@@ -147,6 +127,38 @@ impl Connection {
             }
             None => Ok(merged),
         }
+    }
+
+    /// Takes each setting that these lack from `other`.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            addr: if self.addr.is_empty() { other.addr } else { self.addr },
+            cluster_id: self.cluster_id.or(other.cluster_id),
+            token_file: self.token_file.or(other.token_file),
+            user: self.user.or(other.user),
+            password_file: self.password_file.or(other.password_file),
+            ca_cert: self.ca_cert.or(other.ca_cert),
+            cert: self.cert.or(other.cert),
+            cert_key: self.cert_key.or(other.cert_key),
+        }
+    }
+
+    /// Like [`Self::or`], but a token or a user replaces the whole login of `other`, and a certificate also
+    /// replaces its key.
+    #[must_use]
+    pub fn replacing(self, mut other: Self) -> Self {
+        let is_other_caller = match &self.user {
+            Some(_) => self.user != other.user,
+            None => self.token_file.is_some(),
+        };
+        if is_other_caller {
+            (other.token_file, other.user, other.password_file) = (None, None, None);
+        }
+        if self.cert.is_some() {
+            other.cert_key = None;
+        }
+        self.or(other)
     }
 
     /// Whether there is a token, a user or a client certificate.

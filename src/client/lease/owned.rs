@@ -73,6 +73,16 @@ impl OwnedLease {
         self.disown();
         revoked
     }
+
+    /// Like [`Self::revoke`], but if the cluster cannot serve, the revocation also goes on in the background.
+    pub(super) async fn revoke_despite_outage(self) -> Result<(), ClientError> {
+        let Some(id) = self.id else { return Ok(()) };
+        let revoked = revoke(self.client.clone(), id).await;
+        if !revoked.as_ref().is_err_and(ClientError::is_passing) {
+            self.disown();
+        }
+        revoked
+    }
 }
 
 impl Drop for OwnedLease {

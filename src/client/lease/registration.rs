@@ -101,7 +101,7 @@ impl KvClient {
                 }
                 Ok(in_flight) = asked => in_flight,
             };
-            registrant.lease.revoke().await
+            registrant.lease.revoke_despite_outage().await
         });
         let revoke = RevokeOnDrop(self.revocations().clone(), Some(ask));
         Ok(Registration { client: self.clone(), end, revoke, task })

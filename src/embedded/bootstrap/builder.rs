@@ -81,8 +81,8 @@ impl Builder {
     ///
     /// The node listens on the Unix socket `commands.sock` in its directory, whose path may have any length.
     /// Only the program's user and root can connect, and they have all permissions. A node in memory needs
-    /// the setting `data_dir` for it. The socket opens once the node has a cluster. A builder for
-    /// [`BootstrapHandle::reload`] needs this call too.
+    /// the setting `data_dir` for it. Until the node has a cluster, the commands only say what it waits for.
+    /// A builder for [`BootstrapHandle::reload`] needs this call too.
     pub fn command_socket(mut self) -> Self {
         self.settings.has_command_socket = true;
         self
@@ -140,6 +140,13 @@ impl Builder {
             self.set_data_dir_first(dir)?;
         }
         self.settings.load_for_command().map_err(|error| Error::new(ErrorKind::InvalidSettings, error))
+    }
+
+    /// Returns a builder that has only this one's directory, if the program has named that itself.
+    #[cfg(feature = "commands")]
+    pub(super) fn with_only_directory(&self) -> Option<Self> {
+        let set = self.settings.values.iter().rfind(|(name, _)| name == "data_dir");
+        set.map(|(_, dir)| PathBuf::from(dir)).or_else(|| self.data_dir.clone()).map(Self::on_disk)
     }
 
     fn set_data_dir_first(&mut self, dir: PathBuf) -> Result<(), Error> {

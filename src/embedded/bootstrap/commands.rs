@@ -67,7 +67,14 @@ impl Builder {
 fn run(builder: Builder, program: &Program<'_>, arguments: &[OsString]) -> u8 {
     // The help needs no valid settings, so the arguments come first.
     let command = lent::parse::<Command>(program.name, arguments);
-    let config = builder.command_socket().into_config();
+    let directory_alone = builder.with_only_directory();
+    let config = builder.command_socket().into_config().or_else(|error| {
+        // The node runs on with its earlier settings, and the operator needs the commands most at such a
+        // time.
+        let Some(Ok(config)) = directory_alone.map(|it| it.command_socket().into_config()) else { return Err(error) };
+        program.print_error(&format!("warning: the node cannot start again with its settings, so the command uses only their data_dir: {error}"));
+        Ok(config)
+    });
     match (command, config) {
         (Parsed::Offline(command), config) => program.run(&command, |flags| match &flags.data_dir {
             Some(dir) => Ok(dir.clone()),
@@ -86,6 +93,7 @@ fn run(builder: Builder, program: &Program<'_>, arguments: &[OsString]) -> u8 {
 fn node_of(config: Config) -> Option<HostNode> {
     Some(HostNode {
         socket: Address::of_private_socket(&config.command_socket()?)?,
+        waiting_socket: config.waiting_socket()?,
         http_token_file: config.http_token_file.clone(),
         cluster_secret_file: config.cluster_secret_file.clone(),
         auto_tls: config.auto_tls,

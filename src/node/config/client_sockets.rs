@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::listen_addr::{self, covers, is_loopback};
 use super::{Config, ConfigError, Loaded};
-use crate::data_dir::COMMAND_SOCKET_NAME;
+use crate::data_dir::{COMMAND_SOCKET_NAME, WAITING_SOCKET_NAME};
 
 /// An entry of `extra_http_addrs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -56,6 +56,11 @@ impl Config {
     /// Returns the path of the socket for the commands that the node's host lends out, if it has one.
     pub fn command_socket(&self) -> Option<PathBuf> {
         self.has_command_socket.then(|| self.data_dir.join(COMMAND_SOCKET_NAME))
+    }
+
+    /// Returns the path of the socket that says why [`Self::command_socket`] is not open yet.
+    pub fn waiting_socket(&self) -> Option<PathBuf> {
+        self.has_command_socket.then(|| self.data_dir.join(WAITING_SOCKET_NAME))
     }
 
     /// Whether clients on the TCP ports must present a bearer token or a client certificate.

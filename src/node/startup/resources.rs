@@ -22,6 +22,7 @@ use aspen_transport::ticket::join::JoinTicket;
 use futures::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::peers::{book, check_id, founders, listed_id};
 use crate::config::{Config, ExtraAddr};
@@ -32,6 +33,7 @@ use crate::entry::{self, Starting};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
+use crate::stage::explain_wait;
 use crate::{HostContext, auto_tls};
 
 /// The resources that a node acquires before Raft or any task starts, such as its data directory and its
@@ -86,6 +88,8 @@ impl Resources {
             let backend = "hiqlite";
             return Err(NodeError::OtherBackend { dir, holds: HIQLITE_DIR, backend });
         }
+        let explain = |path| AbortOnDropHandle::new(tokio::spawn(explain_wait(path, stage.subscribe())));
+        let _explaining = config.waiting_socket().map(explain);
         // Migrate or repair the data directory only if the node stores its data on disk. An in-memory node
         // must not change the data stored there.
         let medium = Medium::new(&config);

@@ -262,3 +262,16 @@ fn a_command_that_contacts_no_node_needs_no_file_of_a_connection() {
         laptop.ends(&format!("--context work {command}"), 2, "leave out --context");
     }
 }
+
+#[test]
+fn a_context_with_a_dead_address_is_reported_and_changed_without_losing_its_token() {
+    let laptop = Laptop::new();
+    let node = laptop.cluster("home", &[]);
+    let (live, dead) = (node.http(), crate::support::node::free_tcp_port());
+    laptop.ends(&format!("context add home --replace --addr {live}"), 2, "would lack the --token-file");
+    laptop.says(&format!("context change home --addr {live},{dead}"));
+    laptop.ends("--context home status", 0, &format!("lists http://{dead}, where no member answers"));
+    laptop.says(&format!("context change home --addr {live}"));
+    assert!(!laptop.ends("--context home status", 0, "").contains("warning"));
+    laptop.says("--context home put a 1");
+}

@@ -389,3 +389,11 @@ fn denial_of_a_client_names_only_a_key_that_the_client_has_named() {
     user.runs("aspen --token-file app put a 1", 4, "so it may not write the key 'a'");
     user.runs("aspen --token-file app lease revoke $(cat lease)", 4, "may not use all keys of a lease (");
 }
+
+#[test]
+fn a_suggested_etcdctl_command_has_no_password_from_a_variable() {
+    let user = User::of_serving_node();
+    let said =
+        user.runs("unset ASPEN_TOKEN_FILE; ASPEN_USER=root:hunter2 aspen get a --hex", USAGE, "etcdctl");
+    assert!(!said.contains("hunter2"), "{said}");
+}

@@ -156,3 +156,13 @@ fn a_watch_runs_at_the_start_once_for_each_revision_and_until_a_failure() {
     user.runs(&watch, 7, "start 3\ndelete 4\nput 5\naspen: the command sh failed for revision 5");
     user.runs("aspen watch app/c --initial --exit-on-failure -- sh -c 'exit $ASPEN_VALUE'", 3, "failed");
 }
+
+#[test]
+fn a_limited_client_lists_the_keys_that_it_may_read() {
+    let user = User::of_serving_node();
+    user.runs("for key in a/1 b/1 c/1; do aspen put $key 1; done", 0, "");
+    user.runs("aspen client add app --prefix c/ --read-prefix a/ --token >app", 0, "");
+    assert_eq!(user.runs("aspen --token-file app range --keys-only 2>note", 0, ""), "a/1\nc/1\n");
+    user.runs("cat note", 0, "only those under a/, c/");
+    user.runs("aspen --token-file app range --prefix b/", super::REFUSED, "may not read");
+}

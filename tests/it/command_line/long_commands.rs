@@ -2,6 +2,8 @@
 
 mod aftermath;
 mod jobs;
+mod registrations;
+mod scheduled;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

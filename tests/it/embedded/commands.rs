@@ -118,7 +118,7 @@ fn the_help_has_the_offline_commands_and_neither_shell_nor_completions_nor_conte
     for words in ["--context other status", "verify --config other.toml"] {
         site.run(words).assert(2, "only the program's own settings");
     }
-    site.run("status").assert(2, "settings.toml");
+    site.run("status").assert(3, "settings.toml");
 
     // On a terminal, `aspen` would open its shell.
     let mut terminal = rexpect::session::spawn_command(site.command(""), Some(30_000)).unwrap();
@@ -263,4 +263,42 @@ async fn only_a_node_that_asks_for_the_socket_has_it_and_that_needs_a_directory(
     let error = refusal(Builder::in_memory().command_socket()).await;
     assert_eq!(error.kind(), ErrorKind::InvalidSettings);
     assert!(error.to_string().contains("set data_dir"), "{error}");
+}
+
+#[test]
+fn the_commands_say_what_a_node_waits_for() {
+    let settings = r#"
+        initial_cluster = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]
+        iroh_addr = "127.0.0.1:0"
+        cluster_secret_file = "secret"
+    "#;
+    let mut site = Site::new("data", settings);
+    write_secret(&site.path("secret"), SECRET);
+    site.spawn();
+    wait_until("the command names the reason", || site.run("status").err.contains("127.0.0.1:1"));
+    site.run("doctor").assert(3, "127.0.0.1:1");
+}
+
+#[test]
+fn the_commands_reach_a_running_node_although_its_settings_have_a_typo() {
+    let mut site = Site::new("data", "");
+    site.start();
+    fs::write(site.path("settings.toml"), "storag = 1").unwrap();
+    site.run("put a 1").assert(0, "cannot start again with its settings");
+    assert_eq!(site.ok("get a"), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_tells_the_program_from_its_operator() {
+    let site = Site::new("data", "");
+    let node = serving(Builder::on_disk(site.path("data")).command_socket()).await;
+    wait_until("the cluster records authors", || {
+        site.ok("put by-operator 1");
+        site.ok("history by-operator").contains("node token")
+    });
+    let written = node.client().put("by-program", "1").await.unwrap().revision;
+    site.ok("put by-operator 2");
+    site.ok(&format!("undo {written}..{} --by program", written + 1));
+    assert_eq!((site.run("get by-program").code, site.ok("get by-operator")), (1, "2".to_owned()));
+    stop(&node).await;
 }

@@ -9,12 +9,14 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use aspen_client::Address;
+use aspen_client::environment::context::Connection;
 use aspen_client::environment::{
     ADDR, CA_CERT, CERT, CERT_KEY, CLUSTER_ID, CONFIG, PASSWORD, PASSWORD_FILE, TOKEN_FILE, USER,
 };
 use aspen_client::printable::secret_path;
 
-use crate::args::{Cli, Command, Globals};
+use super::Target;
+use crate::args::{Cli, Command};
 use crate::host;
 use crate::local_node::LocalNode;
 use crate::parent::PARENT_CONTEXT;
@@ -52,33 +54,33 @@ impl Setting {
 }
 
 /// Returns the note with which a command says which cluster it uses, unless its flags show that.
-pub(crate) fn note_for(Cli { globals, command, .. }: &Cli) -> Option<String> {
+pub(crate) fn note_for(Cli { globals, command, .. }: &Cli, target: &Target) -> Option<String> {
     // Scripts and their logs get a note only if the result would mislead without it, or if data is destroyed.
     let is_attended = !globals.json && io::stderr().is_terminal();
     let is_for_everyone = command.destroys_data()
         || !globals.json && matches!(command, Command::WaitReady { socket: None, .. });
     let is_due = is_attended && command.names_its_cluster();
-    match (globals.context_name(), command) {
+    match (target.context_name(), command) {
         (Some(name), Command::Ca(args) | Command::Token(args)) => {
-            let is_local = args.cluster_secret_file.is_none() && !globals.typed.has("context");
+            let is_local = args.cluster_secret_file.is_none() && target.typed_context.is_none();
             (is_attended && is_local)
                 .then(|| format!("using this machine's node, and not the context {name}"))
         }
         (Some(name), _) => (is_due || is_for_everyone).then(|| format!("using the context {name}")),
-        (None, _) => match globals.address_source() {
+        (None, _) => match target.address_source() {
             Source::Variable(variable) if is_due => {
-                Some(format!("using {} from {variable}", globals.address_list()))
+                Some(format!("using {} from {variable}", target.address_list()))
             }
             _ => None,
         },
     }
 }
 
-impl Globals {
+impl Target {
     /// Returns every setting with which the command connects.
     pub(crate) fn settings(&self) -> Vec<Setting> {
         let mut all = vec![Setting::new("address", self.address_list(), self.address_source())];
-        let source = self.source("cluster_id", CLUSTER_ID, self.given().cluster_id.is_some());
+        let source = self.source("cluster_id", CLUSTER_ID, |it| it.cluster_id.is_some());
         let of_parent = self.parents_cluster().map(|id| (id, Source::Variable(PARENT_CONTEXT)));
         let pinned = of_parent.or(self.cluster_id.map(|id| (id, source)));
         all.extend(pinned.map(|(id, source)| Setting::new("cluster ID", id.to_string(), source)));
@@ -87,10 +89,8 @@ impl Globals {
     }
 
     pub(crate) fn address_source(&self) -> Source {
-        if self.has_parents_addresses() {
-            Source::Variable(PARENT_CONTEXT)
-        } else if !self.addr.is_empty() {
-            self.source("addr", ADDR, !self.given().addr.is_empty())
+        if !self.addr.is_empty() {
+            self.source("addr", ADDR, |it| !it.addr.is_empty())
         } else if host::environment().names_settings_file() {
             Source::Variable(CONFIG)
         } else if host::is_lending() || LocalNode::has_settings() {
@@ -102,14 +102,13 @@ impl Globals {
 
     /// Returns the user with the password, or else the token, if the command has one.
     pub(crate) fn login_settings(&self) -> Vec<Setting> {
-        let given = self.given();
-        if let Some(user) = self.user_name() {
-            let source = self.source("user", USER, given.user.is_some() || self.user.is_none());
+        if let Some(user) = &self.user {
+            let source = self.source("user", USER, |it| it.user.is_some());
             // A name with a colon may be `NAME:PASSWORD`.
-            let name = if user.contains(':') { "***" } else { &user };
+            let name = if user.contains(':') { "***" } else { user };
             return vec![Setting::new("user", name, source), self.password_setting()];
         }
-        let source = self.source("token_file", TOKEN_FILE, given.token_file.is_some());
+        let source = self.source("token_file", TOKEN_FILE, |it| it.token_file.is_some());
         let of_file = file("token file", self.token_file.as_deref(), source);
         Vec::from_iter(
             of_file.or_else(|| self.node_token().map(|_| Setting::new("token", "***", Source::Node))),
@@ -118,7 +117,10 @@ impl Globals {
 
     fn password_setting(&self) -> Setting {
         let environment = host::environment();
-        let source = self.source("password_file", PASSWORD_FILE, self.password_file.is_none());
+        let source = match self.password_file {
+            Some(_) => self.source("password_file", PASSWORD_FILE, |it| it.password_file.is_some()),
+            None => Source::Variable(PASSWORD_FILE),
+        };
         let path = self.password_file.clone().or_else(|| environment.password_file());
         file("password file", path.as_deref(), source).unwrap_or_else(|| {
             let source = environment.text(PASSWORD).map_or(Source::Prompt, |_| Source::Variable(PASSWORD));
@@ -128,19 +130,18 @@ impl Globals {
 
     /// Returns what the command trusts, and its own certificate.
     pub(crate) fn tls_settings(&self) -> Vec<Setting> {
-        let given = self.given();
         let has_tls = self.addresses().iter().any(Address::has_tls);
         let trusted = if has_tls && self.trusted_secrets().is_some() {
             Some(Setting::new("CA", "of the cluster secret", Source::Node))
         } else if let Some(path) = self.pinned_certificate() {
             file("server certificate", Some(&path), Source::Node)
         } else {
-            let source = self.source("ca_cert", CA_CERT, given.ca_cert.is_some());
+            let source = self.source("ca_cert", CA_CERT, |it| it.ca_cert.is_some());
             file("CA file", self.ca_cert.as_deref(), source)
                 .or_else(|| has_tls.then(|| Setting::new("CA", "of the system", Source::Default)))
         };
-        let cert = self.source("cert", CERT, given.cert.is_some());
-        let key = self.source("cert_key", CERT_KEY, given.cert_key.is_some());
+        let cert = self.source("cert", CERT, |it| it.cert.is_some());
+        let key = self.source("cert_key", CERT_KEY, |it| it.cert_key.is_some());
         let own =
             [file("certificate", self.cert.as_deref(), cert), file("key", self.cert_key.as_deref(), key)];
         trusted.into_iter().chain(own.into_iter().flatten()).collect()
@@ -150,17 +151,16 @@ impl Globals {
         self.addresses().iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the source of a setting that has the argument `id` and this `variable`. `is_given` says
-    /// whether one of the two has set it.
-    fn source(&self, id: &'static str, variable: &'static str, is_given: bool) -> Source {
-        match self.context_name() {
-            _ if self.typed.has(id) => Source::Flag(id),
-            Some(name) if !is_given => Source::Context(name.to_owned()),
-            _ if self.acts_as_parent() && host::environment().text(variable).is_none() => {
-                Source::Variable(PARENT_CONTEXT)
-            }
-            _ => Source::Variable(variable),
-        }
+    /// Returns the first layer that `has` a setting, which has the argument `id` and this `variable`.
+    fn source(&self, id: &'static str, variable: &'static str, has: impl Fn(&Connection) -> bool) -> Source {
+        let layers = [
+            (&self.layers.flags, Source::Flag(id)),
+            (&self.layers.variables, Source::Variable(variable)),
+            (&self.layers.parent, Source::Variable(PARENT_CONTEXT)),
+        ];
+        let of_context =
+            || self.context_name().map_or(Source::Default, |name| Source::Context(name.to_owned()));
+        layers.into_iter().find(|(layer, _)| has(layer)).map_or_else(of_context, |(_, source)| source)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Applies a command's [`Parent`] to its global flags, and describes those flags for its own children.
+//! Decides what applies to a command of its [`Parent`], and describes the command for its own children.
 //!
 //! # Invariants
 //!
@@ -12,9 +12,9 @@ use aspen_client::environment::context::{Connection, NONE};
 use aspen_client::environment::{ADDR, CERT, CLUSTER_ID, CONFIG, CONTEXT, TOKEN_FILE, USER};
 use aspen_model::ClusterId;
 
+use super::Target;
 use crate::args::Globals;
 use crate::host;
-use crate::local_node::LocalNode;
 use crate::parent::{Identity, Parent};
 
 /// The variables that choose where a command connects.
@@ -23,76 +23,68 @@ const DESTINATIONS: [&str; 3] = [CONTEXT, CONFIG, ADDR];
 /// The IDs of the arguments that choose who a command is, with their variables.
 const CREDENTIALS: [(&str, &str); 3] = [("token_file", TOKEN_FILE), ("user", USER), ("cert", CERT)];
 
-/// The IDs of the arguments that a job needs to connect as its parent does.
-const PASSED_FLAGS: [&str; 7] =
-    ["addr", "token_file", "user", "password_file", "ca_cert", "cert", "cert_key"];
+/// What a command has from the `lock`, `watch` or shell above it.
+#[derive(Default)]
+pub(super) struct Inherited {
+    /// The parent, without what the command has chosen for itself.
+    pub parent: Option<Parent>,
+    /// The variables that the parent has overridden, and that the job has only inherited.
+    pub ignored: Vec<&'static str>,
+    /// The variables that the job has set itself.
+    pub own: Vec<&'static str>,
+}
 
-impl Globals {
-    /// Keeps what applies of this command's parent, and drops the variables that the parent has overridden.
-    pub(super) fn follow_parent(&mut self) {
-        let Some(mut parent) = Parent::find() else { return };
-        let environment = host::environment();
-        let (mut inherited, own): (Vec<_>, Vec<_>) = environment
-            .overriding_variables()
-            .into_iter()
-            .partition(|variable| parent.variables.get(*variable) == environment.text(variable).as_ref());
-        let mut has_destination = own.contains(&CONTEXT) || own.contains(&CONFIG);
-        if self.typed.has("addr") || own.contains(&ADDR) {
-            // A job that chooses among its parent's addresses still acts as the parent.
-            let chosen: Option<Vec<_>> =
-                self.addr.iter().map(|address| parent.own_spelling(address)).collect();
-            match chosen.filter(|chosen| !chosen.is_empty() && parent.identity.is_some()) {
-                Some(chosen) => parent.addr = chosen,
-                None => has_destination = true,
-            }
-        }
-        if self.typed.has("context") || has_destination && !parent.is_shell {
-            return;
-        }
-        if has_destination || self.typed.has("cluster_id") || own.contains(&CLUSTER_ID) {
-            parent.cluster_id = None;
-        }
-        let has_own_credential =
-            CREDENTIALS.iter().any(|(id, variable)| self.typed.has(id) || own.contains(variable));
-        let has_own_context = self.context.is_some() && !inherited.contains(&CONTEXT);
-        parent.identity.take_if(|_| has_destination || has_own_credential || has_own_context);
-        inherited.retain(|variable| parent.ignored.iter().any(|ignored| ignored == variable));
-        self.context.take_if(|_| inherited.contains(&CONTEXT));
-        self.set_connection(self.given_without(|variable| inherited.contains(&variable)));
-        self.ignored_variables = inherited;
-        self.act_as(&mut parent, &own);
-        self.parent = Some(Box::new(parent));
+impl Inherited {
+    /// Whether `ASPEN_CONTEXT` does not count. Any other context than the parent's could lead the parent's
+    /// credential to another cluster.
+    pub(super) fn overrides_context(&self) -> bool {
+        self.ignored.contains(&CONTEXT)
+            || self.parent.as_ref().is_some_and(|parent| parent.identity.is_some())
     }
+}
 
-    /// Takes the parent's credential together with its addresses, if it has passed them. `own` are the
-    /// variables that the job has set itself.
-    fn act_as(&mut self, parent: &mut Parent, own: &[&str]) {
-        let Some(identity) = parent.identity.clone() else { return };
-        let Identity { token_file, user, password_file, ca_cert, cert, cert_key } = identity;
-        let chosen = self.given_without(|variable| !own.contains(&variable));
-        self.set_connection(Connection {
-            addr: parent.addr.iter().filter_map(|address| address.parse().ok()).collect(),
-            cluster_id: self.cluster_id,
-            token_file,
-            user,
-            password_file: chosen.password_file.or(password_file),
-            ca_cert: chosen.ca_cert.or(ca_cert),
-            cert,
-            cert_key,
-        });
-        // Any other context than the parent's could lead its credential to another cluster.
-        self.context = None;
+pub(super) fn of_parent(globals: &Globals) -> Inherited {
+    let Some(mut parent) = Parent::find() else { return Inherited::default() };
+    let (environment, typed) = (host::environment(), &globals.typed);
+    let (mut inherited, own): (Vec<_>, Vec<_>) = environment
+        .overriding_variables()
+        .into_iter()
+        .partition(|variable| parent.variables.get(*variable) == environment.text(variable).as_ref());
+    let mut has_destination = own.contains(&CONTEXT) || own.contains(&CONFIG);
+    if typed.has("addr") || own.contains(&ADDR) {
+        // A job that chooses among its parent's addresses still acts as the parent.
+        let chosen: Option<Vec<_>> =
+            globals.addr.iter().map(|address| parent.own_spelling(address)).collect();
+        match chosen.filter(|chosen| !chosen.is_empty() && parent.identity.is_some()) {
+            Some(chosen) => parent.addr = chosen,
+            None => has_destination = true,
+        }
+    }
+    if typed.has("context") || has_destination && !parent.is_shell {
+        return Inherited::default();
+    }
+    if has_destination || typed.has("cluster_id") || own.contains(&CLUSTER_ID) {
+        parent.cluster_id = None;
+    }
+    let has_own_credential = CREDENTIALS.iter().any(|(id, variable)| typed.has(id) || own.contains(variable));
+    let has_own_context = globals.context.is_some() && !inherited.contains(&CONTEXT);
+    parent.identity.take_if(|_| has_destination || has_own_credential || has_own_context);
+    if parent.identity.is_some() {
         parent.context.get_or_insert_with(|| NONE.to_owned());
     }
+    inherited.retain(|variable| parent.ignored.iter().any(|ignored| ignored == variable));
+    Inherited { parent: Some(parent), ignored: inherited, own }
+}
 
+impl Target {
     /// Whether the command has its parent's credential.
-    pub(crate) fn acts_as_parent(&self) -> bool {
+    fn acts_as_parent(&self) -> bool {
         self.parent.as_ref().is_some_and(|parent| parent.identity.is_some())
     }
 
     /// Returns what a job needs to act as this command, unless the variables and the context say it all.
     fn identity(&self) -> Option<Identity> {
-        let has_flag = PASSED_FLAGS.iter().any(|id| self.typed.has(id));
+        let has_flag = Connection { cluster_id: None, ..self.flags().clone() } != Connection::default();
         // The job may change its directory. JSON cannot hold a path that is not UTF-8, so the job then fails
         // to find the file, instead of going on without a credential.
         let passed = |path: Option<PathBuf>| {
@@ -109,24 +101,9 @@ impl Globals {
         })
     }
 
-    /// Takes the parent's addresses if the command has no address, no local node and no credential.
-    pub(super) fn default_to_parents_addresses(&mut self) {
-        let has_credential = self.has_credential();
-        let has_node = LocalNode::has_settings() || host::environment().names_settings_file();
-        let Some(parent) = self.parent.as_mut().filter(|parent| parent.identity.is_none()) else { return };
-        if has_credential || has_node || self.context.is_some() || !self.addr.is_empty() {
-            parent.addr.clear();
-        }
-        self.addr.extend(parent.addr.iter().filter_map(|address| address.parse().ok()));
-    }
-
     /// The cluster of the job's parent, if the command must use it.
     pub(crate) fn parents_cluster(&self) -> Option<ClusterId> {
         self.parent.as_ref()?.cluster_id
-    }
-
-    pub(crate) fn has_parents_addresses(&self) -> bool {
-        self.parent.as_ref().is_some_and(|parent| !parent.addr.is_empty())
     }
 
     /// Returns a warning if the command ignores an address or a context in a variable. The job may have
@@ -147,13 +124,14 @@ impl Globals {
         let environment = host::environment();
         let mut ignored: Vec<_> = self.ignored_variables.iter().map(ToString::to_string).collect();
         // `--context none` overrides only this variable.
-        ignored.extend(self.typed.has("context").then(|| CONTEXT.to_owned()));
+        ignored.extend(self.typed_context.as_ref().map(|_| CONTEXT.to_owned()));
         let identity = self.identity();
-        let has_addr = self.typed.has("addr")
-            || self.has_parents_addresses()
+        let has_addr_flag = !self.flags().addr.is_empty();
+        let has_addr = has_addr_flag
+            || !self.layers.parent.addr.is_empty()
             || identity.is_some() && !self.given().addr.is_empty();
         // After `--addr`, a job that brings its own credential may need the current context.
-        let leaves_choice = self.typed.has("addr") && !self.typed.has("context");
+        let leaves_choice = has_addr_flag && self.typed_context.is_none();
         Parent {
             description: match self.context_name() {
                 Some(name) => format!("aspen {command} with the context {name}"),
