@@ -140,6 +140,7 @@ pub mod parse_error;
 pub mod printable;
 mod read;
 mod request;
+mod resolver;
 mod retry;
 #[doc(hidden)]
 pub mod secret_file;

@@ -31,6 +31,7 @@ use tower::ServiceExt;
 pub use self::ca_file::CaFile;
 use self::pinned::PinnedCertificate;
 use crate::Address;
+pub use crate::resolver::RotatingResolver;
 
 /// Timeout for connecting to one address. After this long, trying the next address is more promising than
 /// waiting.
@@ -153,7 +154,7 @@ pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
 
 /// Opens TCP connections to nodes, with TLS for `https://` addresses.
 #[derive(Clone, Debug)]
-pub struct Connector(pub HttpsConnector<HttpConnector>);
+pub struct Connector(pub HttpsConnector<HttpConnector<RotatingResolver>>);
 
 impl Connector {
     /// Creates a connector from the PEM files in `files`. If `files` has no CA file, loads the system's CAs,
@@ -229,7 +230,7 @@ impl Connector {
         // Disable TLS session resumption. A resumed session skips the certificate check and can itself be
         // resumed, so a certificate could stay accepted after it has expired.
         config.resumption = Resumption::disabled();
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(RotatingResolver::new());
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(Duration::from_millis(CONNECT_TIMEOUT_MS)));
