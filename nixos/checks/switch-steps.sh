@@ -14,7 +14,7 @@ mkdir bin credentials run
 
 export WORK MAINPID PATH="$WORK/bin:$PATH" CREDENTIALS_DIRECTORY="$WORK/credentials" SECRETS="$WORK/secrets"
 export START_DIGEST=first RELOAD_DIGEST=first MAY_RESTART=true CHECKS_RELOAD=true
-export PUBLISHES_CA=false BACKUP_CREDENTIALS="$WORK/backup-credentials"
+export READY_WITHIN=60 PUBLISHES_CA=false BACKUP_CREDENTIALS="$WORK/backup-credentials"
 : >backup-credentials
 if (($1 < 260)); then
   # A sandboxed ExecReload= gets no credentials.
@@ -26,6 +26,7 @@ fi
 cat >bin/systemctl <<'END'
 #!/bin/sh
 [ "$1" = is-active ] || echo "$1" >>"$WORK/actions"
+[ "$1" != restart ] || [ ! -e "$WORK/is-broken" ] || rm -f "$WORK/run/ready.sock"
 [ "$1" != reload ] || exec env "$RELOAD_ENVIRONMENT" bash -euo pipefail "$WORK/switch.sh" reload
 END
 chmod +x bin/systemctl
@@ -88,6 +89,11 @@ expect "a switch with continuous backups" ok switch
 echo second >s3
 expect "a switch to another credential of theirs" "ok try-restart" switch
 : >backup-credentials
+
+aspen wait-ready --socket run/ready.sock
+touch is-broken
+START_DIGEST=second READY_WITHIN=1 expect "a restart after which the node no longer serves" "failed restart" switch
+START_DIGEST=second expect "a restart of a node that did not serve" "ok restart" switch
 
 PUBLISHES_CA=true
 for count in 1 2; do

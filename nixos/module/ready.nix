@@ -20,7 +20,7 @@ in
       type = lib.types.ints.positive;
       default = 120;
       example = 600;
-      description = "Seconds after the node's start at which `aspen-ready.service` fails.";
+      description = "Seconds that `aspen-ready.service`, or a switch that has restarted the node, waits for the node to serve.";
     };
   };
 

@@ -44,6 +44,8 @@ let
         MAY_RESTART = lib.boolToString (service.restartIfChanged && !service.reloadIfChanged);
         # --check-config refuses a member in memory, which cannot start twice, and does not see the flags of ExecStart=.
         CHECKS_RELOAD = lib.boolToString (!isInMemory && !(service.serviceConfig ? ExecStart));
+        # aspen-ready.service waits in place of the switch.
+        READY_WITHIN = if cfg.ready.enable then "" else toString cfg.ready.timeout;
         PUBLISHES_CA = lib.boolToString cfg.tls.auto;
         BACKUP_CREDENTIALS = "${pkgs.writeText "aspen-backup-credentials" (
           unescape (lib.concatLines backupCredentials)

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The steps of aspen.service and aspen-switch.service on NixOS. switch.nix explains them, and defines these:
 : "${START_DIGEST:?}" "${RELOAD_DIGEST:?}" "${START_CREDENTIALS:?}" "${MAY_RESTART:?}" "${CHECKS_RELOAD:?}" "${SECRETS:?}"
-: "${PUBLISHES_CA:?}" "${BACKUP_CREDENTIALS:?}"
+: "${READY_WITHIN?}" "${PUBLISHES_CA:?}" "${BACKUP_CREDENTIALS:?}"
 
 # The node's runtime directory, which systemd removes when the node ends.
 STARTED=/run/aspen/nixos-started
@@ -56,6 +56,19 @@ reload() {
     sleep 0.1
   done
   if_reload_has_secrets find_secrets && [[ $(<"$RESULT") == applied ]]
+}
+
+wait_ready() { aspen wait-ready --socket /run/aspen/ready.sock --within "$1"; }
+
+# A node that served must serve again, so that a mistake stops a deployment at its first machine. Any other node may still
+# wait for the machines that are deployed after it.
+restart() {
+  if [[ -n $READY_WITHIN ]] && wait_ready 5 >/dev/null 2>&1; then
+    systemctl restart aspen.service
+    wait_ready "$READY_WITHIN"
+  else
+    systemctl restart aspen.service
+  fi
 }
 
 publish_ca() {
@@ -114,7 +127,7 @@ case $1 in
     # systemd restarts a failing node by itself, after a pause.
     systemctl is-active --quiet aspen.service || exit 0
     if needs_restart; then
-      if [[ $MAY_RESTART == true ]]; then systemctl restart aspen.service; fi
+      if [[ $MAY_RESTART == true ]]; then restart; fi
     elif needs_reload; then
       systemctl reload aspen.service
       if [[ ! -e $LOADED ]]; then
