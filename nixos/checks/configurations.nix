@@ -127,18 +127,18 @@ let
 
   # The settings that a page of the manual writes under systemd, where tests/e2e/hosts runs them.
   settingsIn =
-    page: variables:
+    start: end: page: variables:
     lib.pipe page [
       builtins.readFile
-      (lib.splitString "aspen.toml <<END\n")
+      (lib.splitString start)
       (parts: lib.elemAt parts 1)
-      (lib.splitString "END\n")
+      (lib.splitString end)
       lib.head
       (lib.replaceStrings (lib.attrNames variables) (lib.attrValues variables))
       fromTOML
     ];
-  recipeSettings = settingsIn ../../docs/operating/secured-cluster.md { };
-  sitesSettings = settingsIn ../../docs/operating/three-sites.md (
+  recipeSettings = settingsIn "```toml\n" "```" ../../docs/operating/secured-cluster.md { };
+  sitesSettings = settingsIn "aspen.toml <<END\n" "END\n" ../../docs/operating/three-sites.md (
     lib.mapAttrs' (name: lib.nameValuePair "$(cat ${name}.pub)") siteKeys
   );
   # The module lists the peers by name, and spells out their relay.

@@ -10,5 +10,6 @@
     clusterSecretFile = "/etc/aspen-cluster-secret";
     tls.auto = true;
     backup.enable = true;
+    settings.allowed_hosts = [ "aspen.example.com" ];
   };
 }

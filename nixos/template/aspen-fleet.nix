@@ -12,8 +12,7 @@
     clusterSecretFile = "/etc/aspen-cluster-secret";
     tls.auto = true;
     backup.enable = true;
-
-    # Once the cluster runs, this stops a deployment at the first broken machine.
-    # ready.enable = true;
+    # The one name that programs use. Give it the addresses of all three machines.
+    settings.allowed_hosts = [ "aspen.example.com" ];
   };
 }

@@ -89,7 +89,7 @@ compile_scenario() { python3 -c 'import sys; compile(open(sys.argv[1]).read(), s
 scenarios_are_tests() {
   local scenario
   diff <(printf '%s\n' "${scenarios[@]}" | sed 's#.*/##; s#\.py$##' | grep -vE "$NIXOS_ONLY" | sort) \
-    <(tests/e2e/hosts/run.sh --list | grep -vxE 'untidy|jobs|procedures|rotation|certificates|programs' | sort) ||
+    <(tests/e2e/hosts/run.sh --list | grep -vxE 'untidy|jobs|procedures|replacement|rotation|certificates|programs' | sort) ||
     { echo "tests/e2e/hosts/machines.py has other scenarios"; return 1; }
   for scenario in "${scenarios[@]}"; do
     grep -qE "^  $(basename "$scenario" .py)(\.node)? =( |$)" nixos/tests/default.nix ||

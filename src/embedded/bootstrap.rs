@@ -37,7 +37,7 @@
 //!
 //! # Limits
 //!
-//! - It runs only on Linux.
+//! - It runs on Linux and macOS.
 //! - The cluster loses a member whenever the program crashes or pauses. With `panic = "abort"`, a failed node
 //!   ends the program.
 //! - The handle works on any executor, but its client needs a Tokio runtime whose time is not paused.

@@ -6,6 +6,7 @@ from driver import Driver, subtest
 from machines import Host
 from manual import blocks, fill_in
 from secured import (
+    CLUSTER_NAME,
     DESK,
     MEMBERS,
     SECRETS,
@@ -43,7 +44,9 @@ class EarlierCluster(SecuredCluster):
             self.at_desk("mkdir app; cp ca.pem app/; cp aspen.password.app app/token")
 
     def login(self) -> str:
-        return fill_in(super().login(), "ASPEN_TOKEN_FILE", "ASPEN_USER=app ASPEN_PASSWORD_FILE")
+        # That recipe's certificates have only the members' own names.
+        login = fill_in(super().login(), CLUSTER_NAME, ":4600,https://".join(MEMBERS))
+        return fill_in(login, "ASPEN_TOKEN_FILE", "ASPEN_USER=app ASPEN_PASSWORD_FILE")
 
 
 def switch_ca(cluster: SecuredCluster, name: str, ca_file: str, commands: str) -> None:

@@ -13,7 +13,6 @@ from secured import (
     MEMBERS,
     RECIPE,
     SECRETS,
-    SPARE,
     TLS_GUIDE,
     WAIT_S,
     SecuredCluster,
@@ -38,7 +37,7 @@ OTHER_DISK = "/mnt/backup/aspen/"
 
 
 def hosts() -> dict[str, Host]:
-    return fresh_hosts((*MEMBERS, SPARE, DESK))
+    return fresh_hosts((*MEMBERS, DESK))
 
 
 def follow_examples(member: Driver, page: str) -> list[tuple[str, str]]:
@@ -105,7 +104,7 @@ def use_laptop(cluster: SecuredCluster) -> None:
         cluster.desk.succeed("systemctl stop console")
     with subtest("it fetches a member's backups, and takes a new one"):
         cluster.at_desk(blocks(RECIPE, "Fetch a backup", "sh")[0])
-        cluster.at_desk("aspen backup --check backups/; aspen backup --check today.aspen")
+        cluster.at_desk("aspen backup today.aspen; aspen backup --check today.aspen")
     cluster.desk.succeed("aspen context use none")
 
 
@@ -180,25 +179,6 @@ def keep_chain(cluster: SecuredCluster) -> None:
         member.succeed("systemctl start aspen-backup-follow")
 
 
-def replace_machine(cluster: SecuredCluster) -> None:
-    with subtest("a new machine replaces a dead one, and no write fails"), writing(cluster, "replace"):
-        removed = cluster.members[-1]
-        removed.crash()
-        cluster.replace_last()
-        cluster.members[-1].succeed("aspen backup --check /var/lib/aspen-backup/")
-    with subtest("the removed machine returns, and is retired"):
-        removed.start()
-        retire, delete_backups = blocks("operating/membership.md", "Retire a removed machine", "sh")
-        run_in(removed, "/root", retire)
-        fetch = fill_in(blocks(RECIPE, "Fetch a backup", "sh")[0].splitlines()[0], "berlin", removed.name)
-        cluster.at_desk(f"mkdir retired; cd retired; {fetch}; aspen backup --check backups/")
-        run_in(removed, "/root", delete_backups)
-        assert removed.succeed("find /etc/credstore /var/lib/private/aspen -type f") == ""
-        removed.fail("systemctl is-active aspen", "systemctl is-enabled aspen", "test -e /var/lib/aspen-backup")
-        removed.fail("test -e /var/lib/private/aspen-member")
-        removed.crash()
-
-
 def recover(cluster: SecuredCluster) -> None:
     with subtest("one survivor recovers the cluster with its keys and clients, and the backups go on"):
         on_survivor, on_others, on_all = blocks(RECOVERY, "Recover from a lost quorum", "sh")
@@ -225,9 +205,9 @@ def recover(cluster: SecuredCluster) -> None:
 def rebuild(cluster: SecuredCluster) -> str:
     """Returns the ID of the new cluster."""
     first = cluster.members[0]
-    forget, restore = blocks(RECOVERY, "Rebuild from a backup", "sh")
+    _, forget, start, restore, resume = blocks(RECOVERY, "Rebuild from a backup", "sh")
     with subtest("members that have all lost their data form no second cluster"):
-        cluster.at_desk("ssh root@berlin aspen backup - >monday.aspen")
+        cluster.at_desk("rm -r backups; ssh root@berlin 'mkdir backups; aspen backup backups/'; scp -r root@berlin:backups .")
         before = content(first)
         for member in cluster.members:
             member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")
@@ -240,12 +220,13 @@ def rebuild(cluster: SecuredCluster) -> str:
         first.wait_until_succeeds("systemctl show -P StatusText aspen | grep 'give the node a join ticket'", WAIT_S)
         first.succeed(*wipe)
     with subtest("a rebuilt cluster admits the program's files, but only after the restore"), retrying(cluster, "new"):
-        cluster.at_desk(cluster.with_names(forget))
+        cluster.at_desk(forget)
         first.succeed(f"rm -r {OTHER_DISK}.state")
-        cluster.set_up(cluster.names)
+        cluster.at_desk(start)
         await_more(cluster, "new", "failed")
         assert "/app/" not in content(first)
-        cluster.at_desk(restore)
+        cluster.at_desk(restore + resume)
+        first.succeed("systemctl start aspen-backup-follow")
         assert set(before.splitlines()) <= set(content(first).splitlines())
     cluster_id = json.loads(first.succeed("aspen --json status"))["cluster_id"]
     cluster.at_desk(cluster.login() + f"aspen --cluster-id {cluster_id} status")
@@ -282,7 +263,6 @@ def check(machines: dict[str, Driver]) -> None:
     monitor(cluster)
     back_up(cluster)
     keep_chain(cluster)
-    replace_machine(cluster)
     recover(cluster)
     cluster_id = rebuild(cluster)
     require_certificates(cluster, cluster_id)

@@ -4,9 +4,22 @@ from certificates import use_own_ca
 from driver import Driver, subtest
 from machines import Host
 from manual import blocks, fill_in
-from secured import DESK, MEMBERS, RECIPE, SPARE, WAIT_S, SecuredCluster, await_chain, fresh_hosts, restart, write
+from secured import (
+    DESK,
+    MEMBERS,
+    RECIPE,
+    SECRETS,
+    SPARE,
+    WAIT_S,
+    SecuredCluster,
+    await_chain,
+    fresh_hosts,
+    restart,
+    write,
+)
 from writers import await_more, retrying, writing
 
+GUIDE = "operating/secrets.md"
 CREDENTIALS = """\
 [Service]
 LoadCredential=aspen.password.ann
@@ -24,15 +37,24 @@ def hosts() -> dict[str, Host]:
 class MistakenCluster(SecuredCluster):
     """The secured cluster of an operator who has made mistakes first, and then repeats the recipe."""
 
-    def create(self) -> None:
+    def set_up(self) -> None:
+        make_secret, install_secret, start = blocks(RECIPE, "Set up the members", "sh")
+        [settings] = blocks(RECIPE, "Set up the members", "toml")
         with subtest("one machine runs as a single node, and all start with a typo in the list"):
             self.members[0].succeed(blocks("install.md", "Debian and Ubuntu", "sh")[-1])
-            settings, start = blocks(RECIPE, "Set up the members", "sh")
-            first_loop = start.partition("done\n")
-            self.at_desk(fill_in(settings, '"paris"', '"parsi"') + "".join(first_loop[:2]))
+            self.at_desk(make_secret + install_secret)
+            write(self.desk, f"{SECRETS}/aspen.toml", fill_in(settings, '"paris"', '"parsi"'))
+            self.at_desk(start.partition("done\n")[0] + "done)")
+        with subtest("the first step replaces no secret, neither here nor from another directory"):
             secret = self.at_desk("cat cluster-secret")
-        super().create()
-        assert self.at_desk("cat cluster-secret") == secret, "repeating the first step has replaced the secret"
+            self.desk.fail(make_secret)
+            # A terminal goes on after a failed command.
+            self.desk.fail("set +e\n" + fill_in(make_secret, "/home", "/other") + install_secret)
+            assert self.at_desk("cat cluster-secret") == secret
+            for member in self.members:
+                assert member.succeed("cat /etc/credstore/aspen.cluster-secret") == secret
+        write(self.desk, f"{SECRETS}/aspen.toml", settings)
+        self.at_desk(start)
         for member in self.members:
             member.wait_until_succeeds("ls /var/lib/private/aspen-member/aspen/members/*", WAIT_S)
 
@@ -95,7 +117,7 @@ def assert_replaced(cluster: SecuredCluster, members: list[Driver], old_token: s
 
 
 def change_secret(cluster: SecuredCluster) -> None:
-    prepare, add, swap, drop = blocks(RECIPE, "Change the secret", "sh")
+    prepare, add, swap, drop = blocks(GUIDE, "Change the secret", "sh")
     make, _, define = prepare.partition("\n")
     old_token = note_secrets(cluster)
     # A password manager returns a secret without its line end.
@@ -115,12 +137,13 @@ def change_secret(cluster: SecuredCluster) -> None:
 
 
 def survive_theft(cluster: SecuredCluster) -> None:
-    replace, survey, rotate = blocks("operating/secrets.md", "After a theft", "sh")
+    replace, survey, rotate = blocks(GUIDE, "After a theft", "sh")
     *kept, stolen = cluster.members
     old_token = note_secrets(cluster)
     with subtest("the steps after a theft lose no write, while the stolen machine runs"), retrying(cluster, "theft"):
         await_more(cluster, "theft", "written")
-        cluster.at_desk(blocks(RECIPE, "Change the secret", "sh")[0] + replace + survey)
+        cluster.publish([member.name for member in kept])
+        cluster.at_desk(blocks(GUIDE, "Change the secret", "sh")[0] + replace + survey)
         cluster.at_desk(rotate)
     with subtest("its secrets are useless, and it cannot join again with a new key"):
         assert_replaced(cluster, kept, old_token)

@@ -20,6 +20,7 @@ import homes
 import jobs
 import procedures
 import programs
+import replacement
 import rotation
 import untidy
 from driver import Driver, run, subtest
@@ -37,7 +38,7 @@ GUEST_CHECK = "guests"
 GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
 UNTIDY = "untidy"
 # Scenarios that run the manual's own commands on the secured cluster.
-SECURED = {scenario.__name__: scenario for scenario in (jobs, procedures, rotation, certificates, programs)}
+SECURED = {it.__name__: it for it in (jobs, procedures, replacement, rotation, certificates, programs)}
 CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY, *SECURED)
 HOSTS = SCENARIOS | {GUEST_CHECK: guest_check.hosts, UNTIDY: untidy.hosts}
 # tests/e2e/sites/run.sh runs this one, so here it runs only by name.

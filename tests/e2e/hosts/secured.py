@@ -19,6 +19,8 @@ TLS_GUIDE = "tls.md"
 MEMBERS = ("berlin", "paris", "rome")
 SPARE = "oslo"
 DESK = "desk"
+CLUSTER_NAME = "aspen.example.com"
+MEMBERSHIP = "operating/membership.md"
 SSH_PORT = 22
 # The directory with the secrets, on the desk. Both recipes begin by entering it.
 SECRETS = "/root/clusters/home"
@@ -56,6 +58,7 @@ def fresh_files(name: str, etc_hosts: str) -> dict[str, str | bytes]:
     return {
         "/etc/hostname": f"{name}\n",
         "/etc/hosts": etc_hosts,
+        "/etc/host.conf": "multi on\n",
         # The default key exchange takes much CPU time.
         "/etc/ssh/ssh_config.d/test.conf": "StrictHostKeyChecking accept-new\nKexAlgorithms curve25519-sha256\n",
         "/etc/apt/apt.conf.d/answer": 'APT::Get::Assume-Yes "true";\n',
@@ -72,6 +75,10 @@ def fresh_hosts(names: tuple[str, ...], more_ports: tuple[int, ...] = ()) -> dic
         name: FreshHost(number, {}, starts=False, open_ports=rules, files=fresh_files(name, etc_hosts))
         for name, number in numbers.items()
     }
+
+
+def renamed(text: str, names: dict[str, str]) -> str:
+    return re.sub("|".join(names), lambda found: names[found[0]], text)
 
 
 def run_in(host: Driver, directory: str, commands: str) -> str:
@@ -119,12 +126,21 @@ class SecuredCluster:
         self.desk = machines[DESK]
         self.names = list(MEMBERS)
         boot(machines)
+        self.publish(self.names)
         self.create()
+
+    def publish(self, names: list[str]) -> None:
+        """Gives the cluster's name the addresses of these machines, on each host that runs."""
+        for machine in self.machines.values():
+            if machine.process is not None:
+                text = (machine.root / "etc/hosts").read_text()
+                known = [line for line in text.splitlines() if CLUSTER_NAME not in line]
+                added = [f"{line.split()[0]} {CLUSTER_NAME}" for line in known if line.split()[1] in names]
+                machine.replace_file("/etc/hosts", "\n".join([*known, *added, ""]))
 
     def create(self) -> None:
         with subtest("the recipe sets up three members, and admits a program"):
-            self.at_desk(blocks(RECIPE, "Set up the members", "sh")[0])
-            self.set_up(self.names)
+            self.set_up()
             self.admit_program()
         with subtest("its checks pass on each member"):
             [checks] = blocks(RECIPE, "Production checklist", "sh")
@@ -141,30 +157,36 @@ class SecuredCluster:
 
     def with_names(self, text: str) -> str:
         """Puts the present members in place of the manual's."""
-        for example, name in zip(MEMBERS, self.names, strict=True):
-            text = text.replace(example, name)
-        return text
+        return renamed(text, dict(zip(MEMBERS, self.names, strict=True)))
 
     def at_desk(self, commands: str) -> str:
         return run_in(self.desk, SECRETS, commands)
 
-    def set_up(self, names: list[str]) -> None:
-        """Follows the recipe for these machines, with the secret and the settings that the desk has."""
-        for step in blocks(RECIPE, "Set up the members", "sh")[1:]:
-            self.at_desk(f"members=({' '.join(names)})\n{step}")
+    def set_up(self) -> None:
+        make_secret, install_secret, start = blocks(RECIPE, "Set up the members", "sh")
+        self.at_desk(make_secret + install_secret)
+        write(self.desk, f"{SECRETS}/aspen.toml", blocks(RECIPE, "Set up the members", "toml")[0])
+        self.at_desk(start)
 
     def admit_program(self) -> None:
         self.at_desk(blocks(RECIPE, "Admit a program", "sh")[0])
 
-    def replace_last(self) -> None:
-        """Puts the spare machine in the place of the last member."""
-        self.names[-1] = SPARE
-        edit = blocks("operating/membership.md", "Edit the list", "sh")[0]
-        for member in self.members[:-1]:
-            run_in(member, "/root", edit)
-        self.at_desk(fill_in(edit.splitlines()[0], "/etc/aspen/", ""))
-        self.set_up([SPARE])
+    def replace(self, section: str, old: str, new: str) -> list[str]:
+        """Follows the first four steps of a replacement. Returns the section's further blocks, with these names."""
+        kept = [name for name in self.names if name != old]
+        names = dict(zip((*MEMBERS, SPARE), (*kept, old, new), strict=True))
+        reload, start, list_members, *rest = (renamed(block, names) for block in blocks(MEMBERSHIP, section, "sh"))
+        self.publish(kept)
+        self.at_desk(f"""sed -i 's/"{old}"/"{new}"/' aspen.toml\n{reload}{start}""")
+        self.desk.wait_until_succeeds(f"listed=$({list_members.strip()}); [[ $listed != *{old}* ]]", WAIT_S)
+        self.names = [*kept, new]
+        self.publish(self.names)
         self.await_members()
+        return rest
+
+    def replace_last(self) -> None:
+        """Puts the spare machine in the place of the last member, which is dead."""
+        self.replace("Replace a dead node", self.names[-1], SPARE)
 
     def await_members(self) -> None:
         """Waits until the members are exactly the cluster's machines, and all vote."""
@@ -214,7 +236,7 @@ def invocation(member: Driver) -> str:
 
 def restart(member: Driver) -> None:
     before = invocation(member)
-    run_in(member, "/root", blocks("operating/membership.md", "Restart the nodes", "sh")[0])
+    run_in(member, "/root", blocks(MEMBERSHIP, "Restart the nodes", "sh")[0])
     assert invocation(member) != before, f"the old node still runs on {member.name}"
 
 

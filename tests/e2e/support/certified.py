@@ -29,16 +29,15 @@ class CertifiedAspen(Store):
     def __init__(self, host: Host):
         super().__init__(host, len(MACHINES))
         CERTIFICATES.mkdir(parents=True)
-        step = fill_in(blocks(RECIPE, "Set up the members", "sh")[0], "~/clusters/home", ".")
-        # The members are processes of this host, so there are no machines with an earlier secret.
-        host.run("bash -e", f"ssh() {{ :; }}\n{step}")
+        host.run("bash -e", fill_in(blocks(RECIPE, "Set up the members", "sh")[0], "~/clusters/home", "."))
         host.run(f"env --chdir {CERTIFICATES} bash -e", blocks(*CLIENTS, "sh")[0])
         (CERTIFICATES / "ca.pem").write_text(host.run("aspen ca --cluster-secret-file cluster-secret") + "\n")
         self.tls = ssl.create_default_context(cafile=CERTIFICATES / "ca.pem")
         self.tls.load_cert_chain(CERTIFICATES / "root.pem")
         for_clients = fill_in(blocks(*CLIENTS, "toml")[0], f"/{CERTIFICATES}", str(CERTIFICATES))
+        [recipe] = blocks(RECIPE, "Set up the members", "toml")
         # The members cannot share these sockets.
-        settings = re.sub(r"(metrics_addr|unix_socket) = .*\n", "", Path("aspen.toml").read_text() + for_clients)
+        settings = re.sub(r"(metrics_addr|unix_socket) = .*\n", "", recipe + for_clients)
         self.write_settings(f"{settings}storage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n")
         self.start(self.members)
 
