@@ -22,8 +22,8 @@
 //! | read, write, watch and lock | [`KvClient`], with the types of [`client`] and [`model`] |
 //!
 //! A program that only talks to a cluster should depend on the crate `aspen-client`, which builds in a
-//! fraction of the time. [`bootstrap`] lists the limits of an embedded node: it runs only on Linux, and
-//! the cluster loses a member whenever your program crashes or pauses.
+//! fraction of the time. An embedded node is tested on Linux, and compiles for macOS. The cluster loses a
+//! member whenever your program crashes or pauses. [`bootstrap`] lists the other limits.
 
 #![deny(missing_docs)]
 
