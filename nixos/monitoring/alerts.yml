@@ -1,5 +1,7 @@
 # Prometheus alerts for Aspen. Scrape each cluster in a job of its own, with "aspen" in the job's name.
 # "critical" means that clients are affected or soon will be; "warning" can wait for working hours.
+# Each description says what to do. Its paths are those of the manual, which packages install in share/doc/aspen.
+# The alerts on Raft and disks do not apply to the Hiqlite backend, which lacks their metrics.
 groups:
   - name: aspen-cluster
     rules:
@@ -73,24 +75,25 @@ groups:
         annotations:
           summary: A machine holds committed writes that the cluster {{ $labels.job }} lacks.
           description: >-
-            Run `aspen doctor`. It names the machine, and says how to read those writes. Do not erase its data
-            directory before that.
+            Erase no data directory. Run `aspen doctor`, which names the machine, and says how to read those writes.
+            Then follow docs/operating/copies.md#a-node-holds-writes-that-the-cluster-lacks.
       - alert: AspenClusterSplit
         expr: max by (job) (aspen_cluster_findings{code=~"cluster_replaced|recovered_node_runs|old_member_runs|other_cluster"}) > 0
         labels: {severity: critical}
         annotations:
           summary: In {{ $labels.job }}, the machines of one cluster run as two clusters.
           description: >-
-            Run `aspen doctor` on both sides, and decide which one to keep. See
-            docs/operating/recovery.md#if-the-old-members-return.
+            Erase no data directory. Run `aspen doctor` on both sides, and decide which one to keep. After a recovery,
+            follow docs/operating/recovery.md#if-the-old-members-return, and otherwise
+            docs/operating/second-cluster.md.
       - alert: AspenHealsRepeatedly
         expr: max by (job) (aspen_cluster_findings{code="repeated_healing"}) > 0
         labels: {severity: warning}
         annotations:
           summary: A member of {{ $labels.job }} keeps losing its data.
           description: >-
-            Run `aspen doctor` to see which. Check its disk and its memory, and that its data directory survives a
-            reboot.
+            Run `aspen doctor` to see which member. Check its disk and its memory, and that its data directory survives
+            a reboot.
       - alert: AspenMembershipWaits
         expr: max by (job) (aspen_cluster_findings{code="membership_waits"}) > 0
         for: 15m
@@ -108,7 +111,7 @@ groups:
           summary: The cluster {{ $labels.job }} keeps electing new leaders.
           description: >-
             Look for packet loss, overloaded CPUs and slow disks. If round trips exceed 300 ms
-            (see `aspen doctor`), set network_profile = "wan" on all of them.
+            (see `aspen doctor`), set network_profile = "wan" on all members.
       - alert: AspenNodeLags
         # Nodes are scraped at different moments, so each is compared with the cluster as it was earlier.
         expr: aspen_raft_applied_index < on (job) group_left max by (job) (aspen_raft_committed_index offset 2m)
@@ -117,8 +120,8 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} is more than two minutes behind its cluster.
           description: >-
-            A new node may still be loading a snapshot. Otherwise check its CPU, its disk, and its network path to the
-            leader in `aspen status`.
+            If the node is new, wait until it has loaded its snapshot. Otherwise run `aspen status`, which shows its
+            disk and its network path, and check its CPU load.
 
   - name: aspen-clients
     rules:
@@ -169,7 +172,8 @@ groups:
         annotations:
           summary: Clients use at least 80% of a limit in {{ $labels.job }} ({{ $labels.code }}).
           description: >-
-            Run `aspen doctor`, which names the limit. At that limit, new leases, connections or watches are refused. See
+            At the limit, new leases, connections or watches are refused. Run `aspen doctor`, which names the limit.
+            Stop the client that uses it up, or give the members more memory. See
             docs/operating/monitoring.md#find-the-client-that-fills-a-node.
 
   - name: aspen-disk
@@ -190,15 +194,17 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} will be full within a day at this rate.
           description: >-
-            If the panel "State file" grows, delete keys or lower kv.history_revisions. Otherwise find out what else
-            fills the disk, or enlarge it.
+            If the panel "State file" grows, run `aspen du`, and delete the keys or compact the history that take the
+            space. Otherwise find out what else fills the disk, or enlarge it.
       - alert: AspenDiskStalled
         expr: aspen_disk_is_stalled == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} takes over three seconds for a write, or hangs.
-          description: Read `journalctl -k` and the disk's SMART data. Replace the node if the disk is failing.
+          description: >-
+            Read `journalctl -k` and the disk's SMART data, and stop other programs that load the disk. If the disk is
+            failing, follow docs/operating/membership.md#replace-a-machine-as-planned.
       - alert: AspenDiskSlow
         expr: histogram_quantile(0.99, rate(aspen_storage_fsync_seconds_bucket{file="log"}[5m])) > 0.5
         for: 10m
@@ -212,8 +218,9 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} found corrupt data on its disk.
           description: >-
-            The node rebuilds a corrupt snapshot by itself, and exits if its log or state is corrupt. Check the disk and
-            the RAM, and follow docs/operating/recovery.md#corruption.
+            Check the machine's disk and RAM. The node rebuilds a corrupt snapshot by itself, but stops serving if its
+            log or state is corrupt. If `aspen status` does not show it serving again, follow
+            docs/operating/recovery.md#corruption.
       - alert: AspenScrubOverdue
         # Until the first scrub has ended, the time counts from the start of the node.
         expr: >-
@@ -223,7 +230,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Node {{ $labels.instance }} has not completed a scrub (a check for corruption) for two days.
-          description: Set storage_options.scrub_interval_s to a day or less. If it already is, check the node's log.
+          description: >-
+            Set storage_options.scrub_interval_s to a day or less. If it already is, read `journalctl -u aspen` on the
+            node's machine.
       - alert: AspenBackupOverdue
         # Until the first backup is stored, the time counts from the start of the node that has run longest.
         expr: >-
@@ -240,6 +249,7 @@ groups:
             docs/operating/backup.md#schedule-backups.
       - alert: AspenBackupChainBehind
         # A chain reports to one node at a time, and a restart resets the gauge. After four weeks the chain counts as abandoned.
+        # The alert ends earlier only if the nodes restart, and Prometheus keeps less than four weeks of history.
         expr: time() - max by (job) (max_over_time(aspen_backup_chain_timestamp_seconds[4w]) > 0) > 120 < 28 * 86400
         for: 3m
         labels: {severity: warning}

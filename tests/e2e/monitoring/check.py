@@ -70,6 +70,8 @@ def check_documented(prometheus, page):
     alerts = {rule["name"] for rule in prometheus.rules()}
     tested = set(re.findall(r'alertname="(\w+)"', (MONITORING / "alerts.test.yml").read_text()))
     assert alerts == tested, f"alerts.yml and its tests differ in {alerts ^ tested}"
+    unadvised = [rule["name"] for rule in prometheus.rules() if not rule["annotations"].get("description")]
+    assert not unadvised, f"these alerts have no description that says what to do: {unadvised}"
     listed = set(re.findall(r"`(Aspen[A-Z]\w+)`", guide))
     assert alerts == listed, f"alerts.yml and docs/operating/monitoring.md differ in {alerts ^ listed}"
     copies = set(re.findall(r"# HELP (etcd_\w+) The same as (\S+)", page))
