@@ -9,7 +9,6 @@
 //! - The key is deleted before the command is asked to stop, so that no new client is sent to it.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::process::Stdio;
 use std::time::Duration;
@@ -70,7 +69,7 @@ pub(super) async fn run(
         biased;
         end = supervise(job.as_mut(), &mut signals) => end,
         Err(error) = Box::pin(keep_key(&mut client, &successor, &args, wanted, &note)) => Err(error.into()),
-        never = Box::pin(keep_checking(&args, &is_wanted, &note)) => match never {},
+        () = Box::pin(keep_checking(&args, &is_wanted, &note)) => unreachable!("the checks never end"),
     };
     // The registration is dropped by now, which has begun to revoke its lease.
     if timeout(DELETION_TIMEOUT, client.revocations().ended()).await.is_err() {
@@ -138,7 +137,7 @@ async fn keep_key(
     args: &RegisterArgs,
     mut wanted: watch::Receiver<bool>,
     note: Note<'_>,
-) -> Result<Infallible, ClientError> {
+) -> Result<!, ClientError> {
     loop {
         wanted.wait_for(|is_wanted| *is_wanted).await.map(drop).expect("the sender outlives this");
         tokio::select! {
@@ -153,7 +152,7 @@ async fn keep_registered(
     successor: &Successor<'_>,
     args: &RegisterArgs,
     note: Note<'_>,
-) -> Result<Infallible, ClientError> {
+) -> Result<!, ClientError> {
     let mut has_reported = false;
     loop {
         let error = match client.register(bytes(args.key.clone()), bytes(args.value.clone()), args.ttl).await
@@ -186,7 +185,7 @@ fn ends_command(error: &ClientError, args: &RegisterArgs) -> bool {
 }
 
 /// Runs the check again and again, and sets `is_wanted` to its last result.
-async fn keep_checking(args: &RegisterArgs, is_wanted: &watch::Sender<bool>, note: Note<'_>) -> Infallible {
+async fn keep_checking(args: &RegisterArgs, is_wanted: &watch::Sender<bool>, note: Note<'_>) {
     let Some(script) = &args.check else { return pending().await };
     let mut has_failed = false;
     loop {

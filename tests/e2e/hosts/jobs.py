@@ -94,7 +94,8 @@ def follow_services(cluster: SecuredCluster, announce: str, render: str, watch_u
     with subtest("it stays through a lost quorum, and then drops the service that has died meanwhile"):
         members[1].succeed("systemctl stop aspen")
         members[2].succeed("systemctl stop aspen web")
-        cluster.desk.wait_until_succeeds("journalctl -u render-upstreams -n 1 | grep -E 'still trying|lost the cluster'", WAIT_S)
+        has_noticed = "journalctl -u render-upstreams -n 1 | grep -E 'still trying|lost the cluster'"
+        cluster.desk.wait_until_succeeds(has_noticed, WAIT_S)
         await_upstreams(members)
         for member in members:
             member.succeed("systemctl start aspen")

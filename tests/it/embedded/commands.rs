@@ -267,16 +267,15 @@ async fn only_a_node_that_asks_for_the_socket_has_it_and_that_needs_a_directory(
 
 #[test]
 fn the_commands_say_what_a_node_waits_for() {
-    let settings = r#"
-        initial_cluster = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]
-        iroh_addr = "127.0.0.1:0"
-        cluster_secret_file = "secret"
-    "#;
-    let mut site = Site::new("data", settings);
+    let [own, absent] = [(); 2].map(|()| crate::support::node::free_udp_port().to_string());
+    let settings = format!(
+        "initial_cluster = ['{own}', '{absent}']\niroh_addr = '{own}'\ncluster_secret_file = 'secret'"
+    );
+    let mut site = Site::new("data", &settings);
     write_secret(&site.path("secret"), SECRET);
     site.spawn();
-    wait_until("the command names the reason", || site.run("status").err.contains("127.0.0.1:1"));
-    site.run("doctor").assert(3, "127.0.0.1:1");
+    wait_until("the command names the reason", || site.run("status").err.contains(&absent));
+    site.run("doctor").assert(3, &absent);
 }
 
 #[test]

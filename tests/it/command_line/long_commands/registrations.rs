@@ -84,7 +84,8 @@ fn a_registration_and_a_watch_follow_a_rebuilt_cluster_and_end_at_a_revocation()
     let token = token.display().to_string();
     let backup = dir.path().join("copy").display().to_string();
     node.aspen(&format!("backup {backup}"));
-    let mut registration = register(&node, &["--token-file", &token, "--check", "true"]);
+    let mut registration =
+        Running::start(&node, &["register", "web/1", "here", "--token-file", &token, "--check", "true"]);
     let print = [crate::support::programs::ASPEN, "range", "--prefix", "web/"];
     let words = [&["watch", "--prefix", "web/", "--sync", "--token-file", &token, "--"], &print[..]].concat();
     let mut watch = Running::start(&node, &words);
