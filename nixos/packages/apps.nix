@@ -7,10 +7,7 @@
 let
   scripts = lib.fileset.toSource {
     root = ../../scripts;
-    fileset = lib.fileset.unions [
-      ../../scripts/lib/cluster.sh
-      ../../scripts/local-cluster.sh
-    ];
+    fileset = ../../scripts/local-cluster.sh;
   };
   localCluster = pkgs.writeShellApplication {
     name = "aspen-cluster";

@@ -53,7 +53,7 @@ declare -A ABOUT_SUITE=(
   [sites]='voters behind NAT and with host names, whose sites die and move'
   [sizes]='large requests and replies'
   [soak]='clusters that age by years of events and addresses, and then lose members'
-  [tls-clients]='six kinds of TLS clients against auto_tls, through a change of the secret'
+  [tls-clients]='six kinds of TLS clients against auto_tls, through a change of the secret, and the examples of the manual'
   [turnover]='Go clients and Patroni, while each member is restarted, wiped, booted without its peers and replaced'
   [upgrade]='an upgrade from an earlier release under load'
 )
