@@ -70,7 +70,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         "leave it out, because that feature is always on",
     ),
     (&["enable-v2", "v2-deprecation"], "leave it out, because Aspen serves only the v3 API"),
-    (&["proxy", "proxy-*"], "use `aspen connect`, or `etcd grpc-proxy` in front of the nodes"),
+    (&["proxy", "proxy-*"], "use `aspen connect`, or a TCP load balancer in front of the nodes"),
     (&["unsafe-no-fsync"], "use --storage memory for data that may be lost"),
     (
         &[
