@@ -17,7 +17,7 @@ pub enum ClientCommand {
     /// List the clients and their permissions
     List,
     /// Show one client's permissions and its credential
-    #[command(after_help = "Examples:\n  aspen client show app")]
+    #[command(alias = "get", after_help = "Examples:\n  aspen client show app")]
     Show {
         /// The client's name
         name: String,

@@ -226,7 +226,7 @@ async fn write(
     plan: &mut Plan,
 ) -> Result<Option<Bytes>, CliError> {
     let announce = |plan: &Plan| {
-        if !terminal.is_json() {
+        if !terminal.is_json() || plan.rules.basis == Basis::Export {
             terminal.note(&report::several_writes(plan));
         }
     };

@@ -207,7 +207,7 @@ def rebuild(cluster: SecuredCluster) -> str:
     first = cluster.members[0]
     _, forget, start, restore, resume = blocks(RECOVERY, "Rebuild from a backup", "sh")
     with subtest("members that have all lost their data form no second cluster"):
-        cluster.at_desk("rm -r backups; ssh root@berlin 'mkdir backups; aspen backup backups/'; scp -r root@berlin:backups .")
+        cluster.at_desk("rm backups/*; ssh root@berlin 'mkdir new; aspen backup new/'; scp 'root@berlin:new/*' backups")
         before = content(first)
         for member in cluster.members:
             member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")

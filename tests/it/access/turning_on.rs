@@ -1,5 +1,5 @@
-//! The two orders in which docs/users.md turns authentication on, each under programs that must not notice
-//! it.
+//! The two orders in which docs/reference/access.md turns authentication on, each under programs that must
+//! not notice it.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
