@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn commands_that_ask_the_same_cluster_get_the_flags_that_reached_it() {
-        let words = ["aspen", "--addr", "10.0.0.1:1,10.0.0.2:2", "--token-file", "/my files/token"];
+        let words =
+            ["aspen", "--addr", "http://10.0.0.1:1,http://10.0.0.2:2", "--token-file", "/my files/token"];
         let reach = reach_of(&words);
         let flags = "--addr http://10.0.0.1:1,http://10.0.0.2:2 --token-file '/my files/token'";
         for (advice, completed) in [
