@@ -28,6 +28,7 @@ def replace_all(cluster: SecuredCluster) -> None:
     with subtest("a new machine replaces a running one, and no write fails"), writing(cluster, "planned"):
         cluster.at_desk("".join(cluster.replace(PLANNED, "rome", "oslo")))
         assert_retired(rome)
+        cluster.at_desk("aspen range --backup backups-of-rome/")
         rome.crash()
     with subtest("another replaces a dead one"), writing(cluster, "dead"):
         paris.crash()
@@ -43,6 +44,8 @@ def replace_all(cluster: SecuredCluster) -> None:
 def practise_restore(cluster: SecuredCluster) -> None:
     with subtest("a drill restores the fetched backups, and sends nothing to the cluster of the current context"):
         cluster.at_desk(cluster.with_names(blocks(RECIPE, "Set up your laptop", "sh")[0]))
+        cluster.members[0].succeed("systemctl start aspen-backup")
+        cluster.at_desk(cluster.with_names(blocks(RECIPE, "Fetch a backup", "sh")[0]))
         before = cluster.members[0].succeed("aspen put /app/after-fetch 1; aspen audit")
         [shell] = blocks(DRILL, "Practise a recovery", "sh")
         restore, clean_up = blocks(DRILL, "Practise a restore", "sh")
