@@ -33,6 +33,13 @@ impl<T: DeserializeOwned> FromRequestParts<Arc<Shared>> for QueryParams<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
+        // axum would replace such bytes, and the request would then be for another key.
+        if percent_encoding::percent_decode_str(parts.uri.query().unwrap_or_default()).decode_utf8().is_err()
+        {
+            let reason =
+                "the query is not UTF-8; send a binary key in base64, with encoding=base64".to_owned();
+            return Err(ApiError::BadPath { reason });
+        }
         let asked = Query::<T>::from_request_parts(parts, shared).await;
         asked
             .map(|Query(asked)| Self(asked))

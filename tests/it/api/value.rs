@@ -34,6 +34,9 @@ fn a_value_is_a_download_with_its_revision_and_only_for_those_who_may_read_it() 
     assert_eq!([get(&stranger).status, get(&(stranger + known)).status], [403, 403]);
 
     node.put("/a/../b c+ä", "");
+    node.put("k\u{fffd}", "another key");
+    assert_eq!(["/value?key=k%FF", "/watch?key=k%FF"].map(|path| node.get(path).status), [400, 400]);
+    assert_eq!(node.get("/value?key=a%2B%2B%2FvQ%3D%3D&encoding=base64").body, "another key");
     let emptied = get(known);
     assert_eq!((emptied.status, &*emptied.body), (200, ""));
     assert_eq!(
