@@ -256,6 +256,11 @@ impl CliError {
                 cause.details.insert("source_revision".to_owned(), (*revision).into());
                 cause.details.insert("previous_revision".to_owned(), (*previous).into());
                 let mut action = format!("{}. To finish it, repeat the command", cause.action);
+                if *command == "import" {
+                    action += &format!(
+                        ". The undo command of that run will not cover this one's writes, which follow revision {previous}"
+                    );
+                }
                 let revision = revision.filter(|_| *command == "restore");
                 action
                     .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));

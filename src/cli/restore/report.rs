@@ -208,14 +208,13 @@ pub(super) fn advise(
 }
 
 /// Builds the command that takes back this command's writes. If other clients have written in between, it
-/// selects this command's author. It is `None` if nothing was written, or if that author cannot be read.
+/// selects this command's author. It is `None` if nothing was written, or if the command would also take
+/// back a write of someone else.
 pub(super) async fn undo_of_writes(client: &KvClient, plan: &Plan) -> Option<Words> {
     let (first, last) = (plan.tally.first_write?, plan.tally.revision);
     let author = match plan.tally.own_revisions {
         Some(_) => None,
-        None => {
-            Some(AuthorName::from(client.revision_authors(last, last).await.ok()?.author(last)?).to_string())
-        }
+        None => Some(sole_author(client, first, last, plan.tally.writes).await?.to_string()),
     };
     let revisions = Revisions::after(Revision(first.0 - 1), last)?;
     let undo = undo_command(&revisions.to_string(), &plan.selectors)
@@ -223,6 +222,21 @@ pub(super) async fn undo_of_writes(client: &KvClient, plan: &Plan) -> Option<Wor
         .switch("--include-leased", plan.writes_leased)
         .switch("--include-longer-names", plan.rules.includes_longer_names);
     Some(undo)
+}
+
+/// Returns the author of the revision `last`, if that author has made only this command's `writes` revisions
+/// from `first` on. Another program may use the same credential.
+async fn sole_author(client: &KvClient, first: Revision, last: Revision, writes: u64) -> Option<AuthorName> {
+    let own = client.revision_authors(last, last).await.ok()?.author(last)?.clone();
+    let (mut next, mut count) = (Some(first), 0);
+    while let Some(from) = next {
+        let page = client.revision_authors(from, last).await.ok()?;
+        for span in page.spans.iter().filter(|span| span.author == own) {
+            count += span.last.min(last.0) + 1 - span.first.max(from.0);
+        }
+        next = page.next.map(Revision);
+    }
+    (count == writes).then(|| AuthorName::from(&own))
 }
 
 /// Builds the arguments of a suggested `aspen undo REVISIONS` command. They include `selectors` as `--key`,

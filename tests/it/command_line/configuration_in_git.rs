@@ -109,3 +109,26 @@ fn a_large_import_says_first_that_it_is_not_atomic_and_a_part_of_it_leaves_the_p
     assert!(said.lines().next().unwrap().contains("atomic"), "{said}");
     user.runs("aspen export --prefix app/ --dir copy; diff -r config copy", 0, "");
 }
+
+#[test]
+fn the_undo_command_of_a_large_import_covers_no_write_of_another_program() {
+    let user = User::of_serving_node();
+    user.runs("mkdir config; for number in {1..3000}; do echo $number >config/$number; done", 0, "");
+    user.runs("aspen client add other --token >other", 0, "");
+    // Repeats the import until the other program has written between two of its writes.
+    let beside = |flags: &str| {
+        let hotfixes = format!("until [ -e ended ]; do aspen {flags} put app/hotfix 1 >/dev/null; done");
+        let import = "aspen import --dir config --prefix app/ | tail -1 >last";
+        let attempt =
+            format!("rm -f ended; aspen del --prefix app/ || true; {hotfixes} & {import}; touch ended; wait");
+        user.runs(
+            &format!("for _ in {{1..20}}; do {attempt}; grep -q -e --by -e between last && break; done"),
+            0,
+            "",
+        );
+        user.runs("cat last", 0, "")
+    };
+    assert!(beside("").contains("other clients wrote in between"));
+    user.runs(beside("--token-file other").split_once("run: ").unwrap().1, 0, "");
+    assert_eq!(user.runs("aspen range --prefix app/ --keys-only", 0, ""), "app/hotfix\n");
+}
