@@ -180,7 +180,7 @@ impl AuthError {
             }
             Self::Outdated => "retry the request",
             Self::ClientDenied { .. } => {
-                "ask an administrator to add a client with more permissions: `aspen client add --help`"
+                "ask an administrator to give the client more permissions: `aspen client change --help`"
             }
             Self::NotAdmitted => "ask an administrator to add you as a client: `aspen client add NAME`",
             Self::TicketUsed { .. } | Self::TicketExpired { .. } => {

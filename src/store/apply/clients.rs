@@ -117,15 +117,14 @@ impl Applier<'_> {
 /// because the sender has then probably mistyped it, and the client would keep the access that was to end.
 fn with_change(mut client: Client, change: &RightsChange) -> Result<Client, KvError> {
     let RightsChange { name, removed, added } = change;
-    let has_all = removed.roles.iter().all(|role| client.roles.contains(role))
-        && removed
-            .permissions
-            .iter()
-            .all(|it| client.permissions.iter().any(|own| own.range() == it.range()));
-    if !has_all {
-        let reason = format!(
-            "client '{name}' lacks a role, prefix or range that was to be removed; nothing was changed"
-        );
+    let lacking_role = removed.roles.iter().find(|role| !client.roles.contains(role));
+    let lacking_keys =
+        removed.permissions.iter().find(|it| client.permissions.iter().all(|own| own.range() != it.range()));
+    let lacking = lacking_role
+        .map(|role| format!("the role '{}'", role.escape_debug()))
+        .or_else(|| Some(format!("such a prefix or range from '{}'", lacking_keys?.key.escape_ascii())));
+    if let Some(lacking) = lacking {
+        let reason = format!("client '{name}' does not have {lacking}; nothing was changed");
         return Err(KvError::BadRequest { reason });
     }
     client.roles.retain(|role| !removed.roles.contains(role));

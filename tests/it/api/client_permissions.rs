@@ -70,6 +70,8 @@ fn a_refused_or_repeated_change_changes_nothing_and_the_last_removal_leaves_no_k
     ] {
         assert_eq!((change(body.clone()), rights(&node)), (status, before.clone()), "{body}");
     }
+    let typo = node.post("/clients/web/rights", &json!({"remove": {"prefixes": ["typo"]}}));
+    assert!(typo.body.contains("'typo'"), "{typo:?}");
     let promotion = json!({"add": {"roles": ["root"]}});
     assert_eq!(post(node.http(), &token, "/clients/web/rights", &promotion).status, 403);
 
