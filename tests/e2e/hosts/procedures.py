@@ -225,7 +225,7 @@ def rebuild(cluster: SecuredCluster) -> str:
         cluster.at_desk(start)
         await_more(cluster, "new", "failed")
         assert "/app/" not in content(first)
-        cluster.at_desk(restore + resume)
+        cluster.at_desk(fill_in(restore, "aspen-restore/", "aspen-restore/$(ls backups)") + resume)
         first.succeed("systemctl start aspen-backup-follow")
         assert set(before.splitlines()) <= set(content(first).splitlines())
     cluster_id = json.loads(first.succeed("aspen --json status"))["cluster_id"]
