@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     async fn watch(&self) {
-        for look in 1.. {
+        for look in 1..=u64::MAX {
             madsim::time::sleep(self.settings().check_interval()).await;
             self.look();
             if look % LOOKS_PER_DIGEST == 0 {
