@@ -38,7 +38,7 @@ impl DirectoryError {
                 "take the file out of the directory, or raise that setting on all members"
             }
             Self::Empty { .. } => {
-                "check the directory. To delete all keys of a prefix, use `aspen del --prefix`"
+                "check the directory. To delete all keys of a prefix, use `aspen del --prefix PREFIX`"
             }
             Self::Unfinished { .. } => {
                 "repeat the export, or restore the files and delete the folder .aspen-unfinished"

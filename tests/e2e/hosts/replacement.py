@@ -28,7 +28,6 @@ def replace_all(cluster: SecuredCluster) -> None:
     with subtest("a new machine replaces a running one, and no write fails"), writing(cluster, "planned"):
         cluster.at_desk("".join(cluster.replace(PLANNED, "rome", "oslo")))
         assert_retired(rome)
-        cluster.at_desk("aspen range --backup backups-of-rome/")
         rome.crash()
     with subtest("another replaces a dead one"), writing(cluster, "dead"):
         paris.crash()

@@ -93,7 +93,7 @@ fn http_status(node: &Node, token: &str, method: &str, path: &str) -> String {
         "/v3/election/proclaim" | "/v3/election/resign" => json!({"leader": key}),
         _ => key,
     };
-    let query = if path == "/watch" { "?key=a" } else { "" };
+    let query = if ["/watch", "/value"].contains(&path) { "?key=a" } else { "" };
     let (path, body) = (path.replace("{id}", "3").replace(['{', '}'], ""), body.to_string());
     // With `via`, the node does not take the test's own user for an operator.
     let head = format!("host: localhost\r\nvia: test\r\n{}content-length: {}", headers(token), body.len());

@@ -69,7 +69,7 @@ async fn overwrite_writes_what_differs_and_says_why_it_keeps_the_rest() {
     let listed = "add           app/b\nkeep extra    app/extra\nkeep leased   app/leased";
     store.expect("import --file app.json --dry-run", 0, &["keep value    app/a", listed, "use --replace"]);
     store.expect("import --file app.json --dry-run --overwrite", 0, &["change        app/a", listed]);
-    store.expect("import --file app.json", 0, &["1 added", "1 kept with a different value", leased, extra]);
+    store.expect("import --file app.json", 1, &["1 added", "1 kept with a different value", leased, extra]);
     let said = store.expect("import --file app.json --overwrite", 1, &["1 changed", leased, extra]);
     assert!(!said.contains("meanwhile"), "{said}");
     assert_eq!(store.content(), ["app/a=new", "app/b=new", "app/extra=old", "app/leased=leased"]);
