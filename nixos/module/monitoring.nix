@@ -147,7 +147,8 @@ in
         # The full check opens the secrets, which do not exist while the system is built.
         checkConfig = lib.mkIf (secrets != { }) (lib.mkDefault "syntax-only");
       };
-      systemd.services.prometheus.serviceConfig.LoadCredential = lib.mapAttrsToList loadCredential secrets;
+      systemd.services.prometheus.serviceConfig.LoadCredential =
+        lib.mapAttrsToList loadCredential secrets;
     })
 
     (lib.mkIf grafana.enable {
