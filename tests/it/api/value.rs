@@ -30,8 +30,8 @@ fn a_value_is_a_download_with_its_revision_and_only_for_those_who_may_read_it() 
     }
     let known = "if-none-match: \"1\", W/\"2\"\r\n";
     assert_eq!(get(known).status, 304);
-    let stranger = headers(&add_client(&node, "web", &json!({"prefixes": ["other/"]})));
-    assert_eq!([get(&stranger).status, get(&(stranger + known)).status], [403, 403]);
+    let other_client = headers(&add_client(&node, "web", &json!({"prefixes": ["other/"]})));
+    assert_eq!([get(&other_client).status, get(&(other_client + known)).status], [403, 403]);
 
     node.put("/a/../b c+ä", "");
     node.put("k\u{fffd}", "another key");
