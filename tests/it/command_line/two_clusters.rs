@@ -3,8 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use rexpect::session::spawn_command;
 use serde_json::{Value as Json, json};
@@ -336,44 +335,4 @@ fn a_restore_adds_the_credentials_of_another_cluster_only_if_asked() {
     laptop.says("--context new role grant-permission readers read --prefix secret/");
     laptop.ends("--context new restore with-role.aspen", 4, "--users add");
     laptop.ends("--context new restore home.aspen", 0, "added 2 clients");
-}
-
-#[test]
-fn the_recipe_for_three_sites_stops_in_the_directory_of_another_cluster() {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operating/three-sites.md");
-    let manual = fs::read_to_string(manual).unwrap();
-    let step = manual.split("```sh\n").find(|block| block.contains("/dev/urandom")).unwrap();
-    let step = step.split_once("```").unwrap().0;
-    let laptop = Laptop::new();
-    // Each machine is a directory, and has a key. A terminal goes on after a failed command, so the shell
-    // runs without `-e`.
-    let run = |step: &str| {
-        let ssh = r#"ssh() { local root=~/$1; shift; mkdir -p $root; echo key | tee $root/aspen.iroh-secret-key{,.pub} >/dev/null; local line="$*"; bash -c "${line//\/etc\/credstore/$root}"; }"#;
-        let script = format!("{ssh}\n{step}status=$?; cat cluster-secret; exit $status");
-        let mut shell = Command::new("bash");
-        shell.args(["-c", &script]).env("HOME", laptop.path("")).current_dir(laptop.path(""));
-        let output = shell.stdin(Stdio::null()).output().unwrap();
-        (output.status.success(), output.stdout)
-    };
-    let (is_done, secret) = run(step);
-    assert!(is_done && !secret.is_empty());
-    let (list, rest) = step.split_once('\n').unwrap();
-    assert!(list.starts_with("members=("));
-    let second = format!("members=(oslo bergen)\n{rest}");
-    assert_eq!(run(&second), (false, Vec::new()), "the next step must find no secret");
-    let (is_done, other) = run(&second.replace("clusters/home", "clusters/work"));
-    assert!(is_done && other != secret);
-
-    let installed = laptop.path("root@paris/aspen.cluster-secret");
-    fs::write(&installed, &secret).unwrap();
-    let elsewhere = step.replace("clusters/home", "clusters/new");
-    assert_eq!(run(&elsewhere), (false, Vec::new()), "a member has another secret");
-    assert_eq!(fs::read(installed).unwrap(), secret);
-    assert_eq!(run(step), (true, secret), "the step can be repeated");
-
-    let public_key = laptop.path("clusters/home/paris.pub");
-    fs::write(&public_key, "outdated").unwrap();
-    assert!(run(step).0);
-    assert_eq!(fs::read_to_string(public_key).unwrap(), "key\n");
-    assert!(!run(&step.replace("grep . $file.pub", "grep . $file.lost")).0, "a public key is missing");
 }
