@@ -4,7 +4,7 @@
 //! One member runs the comparison, and goes through the keys chunk by chunk. All members hash a chunk at the
 //! same revision, which is the newest one at that moment. So no member has to retain history, and a
 //! comparison of gigabytes continues across any compaction or restore. At the end, all members receive the
-//! outcome, and include it in their reports. A member that it [proves](super::hashes::proof) wrong heals.
+//! outcome, and include it in their reports. A member that it proves wrong heals.
 //!
 //! # Invariants
 //!

@@ -7,7 +7,7 @@
 //!   appears meanwhile from leading outside. A file is replaced and never written in place, because it may be
 //!   a hard link.
 //! - An export checks all keys and files before it changes one.
-//! - An export that has not ended leaves the folder [`UNFINISHED`], and an import refuses such a directory.
+//! - An export that has not ended leaves the folder `UNFINISHED`, and an import refuses such a directory.
 //!   Otherwise the import would take the missing files for deleted keys.
 
 use std::collections::BTreeSet;

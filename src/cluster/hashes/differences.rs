@@ -3,7 +3,7 @@
 //! # Invariants
 //! - A difference between two members is remembered until a comparison finds all their data equal, or one of
 //!   the two is no longer a member.
-//! - A member is reported as wrong only if a comparison has [proved](super::proof) that.
+//! - A member is reported as wrong only if a comparison has proved that.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! The keys that a user or a client may read and write, in a form whose lookup is a binary search.
 //!
-//! A stored role is a list of permissions, which takes long to decode. [`GrantCache`] keeps the decoded
+//! A stored role is a list of permissions, which takes long to decode. `GrantCache` keeps the decoded
 //! users and roles of one copy of the users, roles and clients.
 //!
 //! # Invariants
