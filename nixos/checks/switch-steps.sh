@@ -25,8 +25,9 @@ fi
 
 cat >bin/systemctl <<'END'
 #!/bin/sh
-[ "$1" = is-active ] || echo "$1" >>"$WORK/actions"
-[ "$1" != restart ] || [ ! -e "$WORK/is-broken" ] || rm -f "$WORK/run/ready.sock"
+[ "$1" != is-active ] || exec test ! -e "$WORK/is-failing"
+echo "$1" >>"$WORK/actions"
+[ "$1" != restart ] || [ ! -e "$WORK/is-broken" ] || mv "$WORK/run/ready.sock" "$WORK/run/hidden.sock"
 [ "$1" != reload ] || exec env "$RELOAD_ENVIRONMENT" bash -euo pipefail "$WORK/switch.sh" reload
 END
 chmod +x bin/systemctl
@@ -92,8 +93,19 @@ expect "a switch to another credential of theirs" "ok try-restart" switch
 
 aspen wait-ready --socket run/ready.sock
 touch is-broken
-START_DIGEST=second READY_WITHIN=1 expect "a restart after which the node no longer serves" "failed restart" switch
-START_DIGEST=second expect "a restart of a node that did not serve" "ok restart" switch
+START_DIGEST=second
+READY_WITHIN=1 expect "a restart after which the node no longer serves" "failed restart" switch
+rm is-broken
+step start
+READY_WITHIN=1 expect "the same switch again" failed switch
+START_DIGEST=third READY_WITHIN=1 expect "a switch that does not mend the node" "failed restart" switch
+touch is-failing
+READY_WITHIN=1 expect "a switch while that node fails to start" failed switch
+rm is-failing
+mv run/hidden.sock run/ready.sock
+expect "a switch once the node serves again" ok switch
+rm run/ready.sock
+START_DIGEST=third expect "a restart of a node that did not serve" "ok restart" switch
 
 PUBLISHES_CA=true
 for count in 1 2; do

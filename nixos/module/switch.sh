@@ -8,6 +8,9 @@ STARTED=/run/aspen/nixos-started
 LOADED=/run/aspen/nixos-loaded
 RESULT=/run/aspen/reload
 
+# Exists from the restart of a node that served until a switch sees it serve again. It outlasts the node, but not a reboot.
+MUST_SERVE=/run/aspen-must-serve
+
 # Local programs need this file to reach the other members while this node is down, so it outlasts the node and a reboot.
 CA=/var/lib/aspen-ca/ca.pem
 
@@ -63,12 +66,17 @@ wait_ready() { aspen wait-ready --socket /run/aspen/ready.sock --within "$1"; }
 # A node that served must serve again, so that a mistake stops a deployment at its first machine. Any other node may still
 # wait for the machines that are deployed after it.
 restart() {
-  if [[ -n $READY_WITHIN ]] && wait_ready 5 >/dev/null 2>&1; then
-    systemctl restart aspen.service
-    wait_ready "$READY_WITHIN"
-  else
-    systemctl restart aspen.service
+  if [[ -n $READY_WITHIN ]] && wait_ready 5 >/dev/null 2>&1; then touch "$MUST_SERVE"; fi
+  systemctl restart aspen.service
+}
+
+# Every switch waits for such a node, or a repeated deployment would pass it, and break the next member too.
+await_restarted_node() {
+  if [[ -e $MUST_SERVE && -n $READY_WITHIN ]] && ! wait_ready "$READY_WITHIN"; then
+    echo "<3>The node served before a switch restarted it, and does not serve now. See 'journalctl -u aspen', and correct the configuration or roll back." >&2
+    return 1
   fi
+  rm --force "$MUST_SERVE"
 }
 
 publish_ca() {
@@ -125,7 +133,10 @@ case $1 in
     ;;
   apply)
     # systemd restarts a failing node by itself, after a pause.
-    systemctl is-active --quiet aspen.service || exit 0
+    if ! systemctl is-active --quiet aspen.service; then
+      await_restarted_node
+      exit
+    fi
     if needs_restart; then
       if [[ $MAY_RESTART == true ]]; then restart; fi
     elif needs_reload; then
@@ -137,6 +148,7 @@ case $1 in
     fi
     # The backups have secrets that the node lacks. And if the CA cannot be written, the node starts, but the switch fails.
     update_clients
+    await_restarted_node
     ;;
   update-clients)
     update_clients
