@@ -116,20 +116,51 @@ def assert_replaced(cluster: SecuredCluster, members: list[Driver], old_token: s
         member.succeed("systemctl start aspen-backup")
 
 
+def installed_secrets(members: list[Driver]) -> list[list[str]]:
+    return [member.succeed("cat /etc/credstore/aspen.cluster-secret").split() for member in members]
+
+
+def fail_in_terminal(cluster: SecuredCluster, commands: str) -> None:
+    """Expects a failure of the last command, in a shell that goes on after failed commands."""
+    cluster.desk.fail(f"cd {SECRETS}; set +e +o pipefail\n{commands}")
+
+
+def stop_at_second_member(cluster: SecuredCluster, step: str) -> None:
+    """Runs a step while a member does not answer. Only the member before it may change, and no secret on the desk."""
+    rest, on_desk = cluster.members[1:], "sha256sum *-secret"
+    before = installed_secrets(rest), cluster.at_desk(on_desk)
+    rest[0].succeed("systemctl stop ssh")
+    fail_in_terminal(cluster, step)
+    rest[0].succeed("systemctl start ssh")
+    assert (installed_secrets(rest), cluster.at_desk(on_desk)) == before
+
+
 def change_secret(cluster: SecuredCluster) -> None:
-    prepare, add, swap, drop = blocks(GUIDE, "Change the secret", "sh")
-    make, _, define = prepare.partition("\n")
+    make, add, swap, drop = blocks(GUIDE, "Change the secret", "sh")
     old_token = note_secrets(cluster)
     # A password manager returns a secret without its line end.
-    cluster.at_desk(f"{make}\ntruncate --size -1 cluster-secret new-secret")
-    with subtest("adding a second secret fails no write"), writing(cluster, "add"):
-        cluster.at_desk(define + add)
+    cluster.at_desk(f"{make}truncate --size -1 cluster-secret new-secret")
+    old, new = (cluster.at_desk(f"cat {file}") for file in ("cluster-secret", "new-secret"))
+
+    def take(step: str, secrets: list[str]) -> None:
+        stop_at_second_member(cluster, step)
         cluster.await_members()
+        fail_in_terminal(cluster, make)
+        cluster.at_desk(step)
+        cluster.await_members()
+        assert installed_secrets(cluster.members) == [secrets] * len(MEMBERS)
+
+    with subtest("adding a second secret fails no write, though it stops and is repeated"), writing(cluster, "add"):
+        take(add, [old, new])
     cluster.at_desk("cp ca.pem app/")
     with subtest("nor does putting it first, or dropping the old one"), writing(cluster, "swap"):
-        for step in (swap, drop):
-            cluster.at_desk(define + step)
-            cluster.await_members()
+        take(swap, [new, old])
+        take(drop, [new])
+    with subtest("after the change, a repeated step replaces no secret"):
+        for step in (add, swap, drop):
+            fail_in_terminal(cluster, step)
+        assert installed_secrets(cluster.members) == [[new]] * len(MEMBERS)
+        assert cluster.at_desk("cat cluster-secret") == new
     cluster.at_desk("cp ca.pem app/")
     with subtest("the old token and CA are useless, and the backups go on"):
         assert_replaced(cluster, cluster.members, old_token)
@@ -137,14 +168,23 @@ def change_secret(cluster: SecuredCluster) -> None:
 
 
 def survive_theft(cluster: SecuredCluster) -> None:
-    replace, survey, rotate = blocks(GUIDE, "After a theft", "sh")
+    make, install, remove, survey, rotate = blocks(GUIDE, "After a theft", "sh")
     *kept, stolen = cluster.members
     old_token = note_secrets(cluster)
+    # The thief may also have the secret of an unfinished change.
+    known = cluster.at_desk(blocks(GUIDE, "Change the secret", "sh")[0] + "cat cluster-secret new-secret").split()
     with subtest("the steps after a theft lose no write, while the stolen machine runs"), retrying(cluster, "theft"):
         await_more(cluster, "theft", "written")
         cluster.publish([member.name for member in kept])
-        cluster.at_desk(blocks(GUIDE, "Change the secret", "sh")[0] + replace + survey)
+        fresh = cluster.at_desk(make + "cat fresh-secret").strip()
+        stop_at_second_member(cluster, install)
+        fail_in_terminal(cluster, make)
+        cluster.at_desk(install + remove + survey)
         cluster.at_desk(rotate)
+    with subtest("only the fresh secret is left, also if the step is repeated"):
+        fail_in_terminal(cluster, install)
+        assert fresh not in known and cluster.at_desk("cat *-secret").split() == [fresh]
+        assert installed_secrets(kept) == [[fresh]] * len(kept)
     with subtest("its secrets are useless, and it cannot join again with a new key"):
         assert_replaced(cluster, kept, old_token)
         assert cluster.status_with(kept[0].name, "app/ca.pem", "$(cat old/token)") == "401"
