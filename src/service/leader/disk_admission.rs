@@ -25,7 +25,7 @@ use aspen_store::state::disk_space::{
     DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoSpace,
     ReservedSpace,
 };
-use aspen_store::state::headroom::DeleteRefusal;
+use aspen_store::state::headroom::{DeleteRefusal, Headroom};
 use aspen_store::types::Proposal;
 
 use crate::replica::Replica;
@@ -80,12 +80,17 @@ impl DiskAdmission {
             return Ok(room);
         }
         let logged = decode(proposal).await.map_err(|error| Attempt::Done(Err(error.into())))?;
-        let (growth, deleted, copied_bytes) =
-            Box::pin(self.growth(&logged)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+        // A revocation is cut to fit this measurement, so a later one with less free space would refuse it.
+        let limiting = replica.limiting_disk();
+        let growth = Box::pin(self.growth(&logged, limiting.map(|(_, disk)| disk))).await;
+        let (growth, deleted, copied_bytes) = growth.map_err(|error| Attempt::Done(Err(error.into())))?;
         let needed_bytes = encoded + deleted.disk_bytes() + copied_bytes * DISK_BYTES_PER_DELETED_BYTE;
         self.refuse_without_quorum(&unhealthy, growth, needed_bytes)?;
-        if growth == Growth::Frees && deleted.keys > 0 {
-            let admitted = Box::pin(self.admit_delete(&logged, deleted)).await;
+        if growth == Growth::Frees
+            && deleted.keys > 0
+            && let Some((node_id, disk)) = limiting
+        {
+            let admitted = Box::pin(self.admit_delete(&logged, deleted, node_id, disk)).await;
             admitted.map_err(|error| self.refused(error))?;
         }
         self.limit_step(proposal, logged, deleted).map_err(|error| Attempt::Done(Err(error.into())))?;
@@ -118,9 +123,15 @@ impl DiskAdmission {
         self.replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::SEVENTH)
     }
 
-    /// Refuses a delete that would take the disk space with which the rest can be deleted.
-    async fn admit_delete(&self, logged: &LoggedRequest, deleted: DeleteCost) -> Result<(), KvError> {
-        let Some((node_id, disk)) = self.replica.limiting_disk() else { return Ok(()) };
+    /// Refuses a delete that would take the space with which the rest can be deleted from `disk`, which is
+    /// that of the member `node_id`.
+    async fn admit_delete(
+        &self,
+        logged: &LoggedRequest,
+        deleted: DeleteCost,
+        node_id: NodeId,
+        disk: Headroom,
+    ) -> Result<(), KvError> {
         let needed_bytes = deleted.disk_bytes();
         let can_be_split = logged.request.session.is_some() && deleted.keys > 1;
         match disk
@@ -236,8 +247,13 @@ impl DiskAdmission {
     }
 
     /// Returns whether a request adds or frees data, and what it may write in addition to its own size: the
-    /// cost of the keys that it deletes, and the bytes of the values that it copies.
-    async fn growth(&self, logged: &LoggedRequest) -> Result<(Growth, DeleteCost, u64), KvError> {
+    /// cost of the keys that it deletes, and the bytes of the values that it copies. The cost of a revocation
+    /// is that of the part which fits on the `limiting` disk.
+    async fn growth(
+        &self,
+        logged: &LoggedRequest,
+        limiting: Option<Headroom>,
+    ) -> Result<(Growth, DeleteCost, u64), KvError> {
         let (reader, none) = (&self.replica.reader, DeleteCost::default());
         let op = match logged.operation() {
             Operation::Released(op) => op,
@@ -250,8 +266,8 @@ impl DiskAdmission {
             }
             Op::LeaseGrant(_) => return Ok((Growth::Adds, none, 0)),
             Op::LeaseRevoke(revoke) => {
-                let disk = self.replica.limiting_disk().filter(|_| self.can_limit_steps());
-                let max_bytes = disk.map_or(u64::MAX, |(_, disk)| disk.delete_max_bytes());
+                let disk = limiting.filter(|_| self.can_limit_steps());
+                let max_bytes = disk.map_or(u64::MAX, Headroom::delete_max_bytes);
                 let cost = reader.cost_of_revocation(revoke.id, max_bytes);
                 let cost = self.replica.read_in_time(deadline(), cost);
                 return Ok((Growth::Frees, cost.await?.map_err(unreadable)?, 0));

@@ -100,7 +100,8 @@ async fn lease_with_more_keys_than_a_full_disk_can_delete_at_once_ends_in_parts(
     wait_until("the disk is full", || disk_of(&node)["state"] == "full");
     let before = node.status().await.revision.0;
     // The reply may time out, because it waits for the last part.
-    node.post("/v3/lease/revoke", &json!({"ID": 7}));
+    let reply = node.post("/v3/lease/revoke", &json!({"ID": 7}));
+    assert!(reply.status == 200 || reply.body.contains("timed out"), "{}", reply.body);
     wait_until("the last key is deleted", || node.value(&format!("many/{:06}", KEYS - 1)).is_none());
     assert!(node.status().await.revision.0 > before + 1 && node.value("many/000000").is_none());
 }
