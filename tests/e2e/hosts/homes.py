@@ -19,7 +19,19 @@ from driver import Driver, subtest
 from host import wait_for
 from machines import FIREWALL, IROH_PORT, ROUTER, Host
 from manual import blocks, fill_in
-from secured import DESK, ETCDCTL_TIMEOUTS, SECRETS, SSH_PORT, WAIT_S, FreshHost, boot, fresh_files, open_ports, run_in
+from secured import (
+    DESK,
+    ETCDCTL_TIMEOUTS,
+    SECRETS,
+    SSH_PORT,
+    WAIT_S,
+    FreshHost,
+    boot,
+    fresh_files,
+    open_ports,
+    run_in,
+    write,
+)
 from tunnel_writer import PREFIX, TunnelWriter
 
 RECIPE = "operating/three-sites.md"
@@ -42,6 +54,9 @@ PAUSE_MAX_S = 15
 DETOUR_MAX_S = 30
 PATH_POLL_S = 0.3
 SURVIVES = "survives the loss of any one"
+CHECKSUMS = "sha256sum /etc/credstore/*"
+# A terminal goes on after a failed command.
+AS_IN_TERMINAL = "set +e\n"
 # Leaves a machine as after the installation of Aspen.
 WIPE = """\
 systemctl kill --signal KILL aspen
@@ -104,6 +119,11 @@ class Sites:
     def at_desk(self, commands: str) -> str:
         return run_in(self.machines[DESK], SECRETS, commands)
 
+    def secrets(self) -> dict[str, str]:
+        """The checksums of the secrets, keys, tickets and settings, on each member and on the desk."""
+        found = {name: self.machines[name].succeed(f"{CHECKSUMS} /etc/aspen/aspen.toml") for name in SITES}
+        return found | {DESK: self.at_desk("sha256sum cluster-secret *.pub aspen.toml")}
+
     def start_writer(self, name: str) -> None:
         self.writers.append(TunnelWriter(self.machines[name], f"{name}-{len(self.writers)}"))
 
@@ -164,18 +184,34 @@ class Sites:
 
 
 def set_up(sites: Sites) -> None:
-    secrets, settings, start = blocks(RECIPE, "Set up the members", "sh")
-    with subtest("the recipe sets up three members, once a typo is corrected and its steps are repeated"):
-        mistyped = fill_in(settings, "http://berlin.", "http://brelin.")
-        first_loop = "".join(start.partition("done\n")[:2])
-        sites.at_desk(secrets + mistyped + first_loop)
-        secret = sites.at_desk("cat cluster-secret")
-        sites.at_desk(secrets + settings + start)
-        assert sites.at_desk("cat cluster-secret") == secret
+    make_secret, install, settings, start = blocks(RECIPE, "Set up the members", "sh")
+    admit, greet = blocks(RECIPE, "Admit a program", "sh")
+    with subtest("a repeated first step completes a machine that did not answer"):
+        sites.machines[HOME].succeed("systemctl stop ssh")
+        sites.machines[DESK].fail(AS_IN_TERMINAL + make_secret + install)
+        key = sites.at_desk(f"cat {BERLIN}.pub")
+        sites.machines[HOME].succeed("systemctl start ssh")
+        sites.at_desk(AS_IN_TERMINAL + install)
+        assert sites.at_desk(f"cat {BERLIN}.pub") == key
+    with subtest("the recipe sets up three members, once a typo is corrected and its last step is repeated"):
+        without_waiting = start.rpartition("  for host")[0] + ")"
+        sites.at_desk(fill_in(settings, "http://berlin.", "http://brelin.") + without_waiting)
+        sites.at_desk("sed -i s/brelin/berlin/ aspen.toml\n" + start)
     with subtest("it admits a program at each site"):
-        sites.at_desk("".join(blocks(RECIPE, "Admit a program", "sh")))
+        write(sites.machines[DESK], f"{SECRETS}/port.conf", blocks(RECIPE, "Admit a program", "ini")[0])
+        sites.at_desk(admit + greet)
         assert sites.machines[BERLIN].succeed("aspen get /app/greeting") == "hello"
         assert "permission denied" in sites.machines[HOME].fail(ETCDCTL_TIMEOUTS + "etcdctl put /other value 2>&1")
+    with subtest("no step replaces a secret, a key or a ticket, neither here nor from another directory"):
+        before = sites.secrets()
+        other_settings = fill_in(settings, "example.com", "example.org")
+        new_machine = blocks(RECIPE, "Replace the server", "sh")[1]
+        for first in (make_secret, fill_in(make_secret, "/home", "/other")):
+            steps = f"{first}{install}{other_settings}{new_machine}cp -n {SECRETS}/port.conf .\n{admit}"
+            sites.machines[DESK].fail(AS_IN_TERMINAL + steps)
+            assert sites.secrets() == before
+        assert "differ" in sites.machines[DESK].fail(f"cd {SECRETS}/../other\n{start}")
+        assert sites.secrets() == before
     with subtest("its checks pass"):
         doctor, backup = blocks(RECIPE, "Check the cluster", "sh")[0].splitlines()
         sites.machines[DESK].wait_until_succeeds(f"{doctor} | grep '{SURVIVES}'", WAIT_S)
@@ -249,11 +285,16 @@ def replace_server(sites: Sites) -> None:
         for writer in sites.writers:
             if writer.machine.name == BERLIN:
                 writer.stop()
-        old_key = sites.at_desk(f"cat {BERLIN}.pub")
+        before = [sites.machines[home].succeed(CHECKSUMS) for home in HOMES]
+        old_key = sites.at_desk(f"cat {BERLIN}.pub").strip()
         sites.machines[BERLIN].succeed(WIPE)
-        headings = ("Replace the server", "Set up the members", "Admit a program")
-        sites.at_desk("".join(block for heading in headings for block in blocks(RECIPE, heading, "sh")))
-        assert sites.at_desk(f"cat {BERLIN}.pub") != old_key
+        forget, install, revoke = blocks(RECIPE, "Replace the server", "sh")
+        start = blocks(RECIPE, "Set up the members", "sh")[-1]
+        admit, greet = blocks(RECIPE, "Admit a program", "sh")
+        sites.at_desk(f'{forget}{install}sed -i "s/{old_key}/$(cat {BERLIN}.pub)/" aspen.toml\n{start}{revoke}')
+        sites.at_desk(AS_IN_TERMINAL + admit + greet)
+        assert old_key not in sites.at_desk(f"cat {BERLIN}.pub aspen.toml")
+        assert [sites.machines[home].succeed(CHECKSUMS) for home in HOMES] == before
         sites.await_verdict(SURVIVES)
         log_in(sites.machines[BERLIN])
         sites.start_writer(BERLIN)
