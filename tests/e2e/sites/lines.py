@@ -299,12 +299,14 @@ def shared_private_network(internet: Host) -> None:
     sites = with_ipv6(internet, CARRIER, MACHINE)
     one, other = (site.host for site in sites[1:])
     one.run(f"ip link add private type veth peer name private netns {other.pid}")
-    for number, host in enumerate((one, other), 2):
-        host.run(f"ip address add 172.16.0.{number}/24 dev private")
-        host.run("ip link set private up")
-        # The members could choose either path. This rule makes them choose IPv6, and lets probes pass.
-        rule = "type filter hook input priority filter; iifname private udp sport 4601 udp dport 4601 drop"
-        host.run("nft --file -", f"table ip choice {{ chain input {{ {rule}; }}; }}")
+    for site, peer in itertools.permutations(sites[1:]):
+        site.host.run(f"ip address add 172.16.0.{site.number}/24 dev private")
+        site.host.run("ip link set private up")
+        # The members could also choose the private network, or punch a hole through the carriers' NAT, and would keep
+        # that path. These rules make them choose IPv6, and let probes pass through the private network.
+        rules = f"iifname private udp sport 4601 udp dport 4601 drop; ip saddr {peer.address} udp dport 4601 drop"
+        chain = f"chain input {{ type filter hook input priority filter; {rules}; }}"
+        site.host.run("nft --file -", f"table ip choice {{ {chain}; }}")
     cluster = Cluster(sites, named=sites[:1])
     cluster.await_ipv6_path()
     cluster.await_verdict()
