@@ -5,6 +5,7 @@ import re
 import shlex
 
 from driver import Driver, subtest
+from interruptions import interrupt_each_step, paste
 from machines import Host
 from manual import DOCS, UUID, blocks, commands, fill_in, matches
 from secured import (
@@ -91,8 +92,15 @@ def log_in(cluster: SecuredCluster) -> None:
 
 def use_laptop(cluster: SecuredCluster) -> None:
     with subtest("the desk administers the cluster through a context"):
-        cluster.at_desk(blocks(RECIPE, "Set up your laptop", "sh")[0])
+        cluster.at_desk("".join(blocks(RECIPE, "Set up your laptop", "sh")))
         assert "admin" in cluster.desk.succeed("aspen client list")
+    with subtest("a repeat of the recipe's blocks in another directory keeps all credentials"):
+        credentials = "cat cluster-secret app/* admin/*; cat /root/.config/aspen/*"
+        before = cluster.at_desk(credentials)
+        for block in (blocks(RECIPE, "Admit a program", "sh")[0], *blocks(RECIPE, "Set up your laptop", "sh")):
+            paste(cluster.desk, block)
+        assert cluster.at_desk(credentials) == before
+        assert cluster.desk.succeed("ls /root/clusters/other").split() == ["aspen.toml", "cluster-secret"]
     with subtest("it serves the console to its own user, without the CA or a login"):
         cluster.start_at_desk("console", "exec aspen ui --serve --no-open >console.url")
         cluster.await_at_desk("console", "grep http console.url")
@@ -103,7 +111,8 @@ def use_laptop(cluster: SecuredCluster) -> None:
         cluster.desk.fail(f"runuser -u nobody -- {audit}")
         cluster.desk.succeed("systemctl stop console")
     with subtest("it fetches a member's backups, and takes a new one"):
-        cluster.at_desk(blocks(RECIPE, "Fetch a backup", "sh")[0])
+        interrupt_each_step(cluster.desk, blocks(RECIPE, "Fetch a backup", "sh")[0])
+        assert cluster.at_desk("cd backups; cksum *") == cluster.members[0].succeed("cd /var/lib/aspen-backup; cksum *")
         cluster.at_desk("aspen backup today.aspen; aspen backup --check today.aspen")
     cluster.desk.succeed("aspen context use none")
 
@@ -180,21 +189,22 @@ def keep_chain(cluster: SecuredCluster) -> None:
 
 
 def recover(cluster: SecuredCluster) -> None:
-    with subtest("one survivor recovers the cluster with its keys and clients, and the backups go on"):
+    with subtest("despite interruptions, one survivor recovers the keys and clients, and the backups go on"):
         on_survivor, on_others, on_all = blocks(RECOVERY, "Recover from a lost quorum", "sh")
         survivor, *others = cluster.members
         before = content(survivor)
         for member in others:
             member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")
-        printed = run_in(survivor, "/root", on_survivor)
+        printed = interrupt_each_step(survivor, on_survivor)
         follow_suggestions(survivor, printed)
         cluster_id = re.search(f"new cluster ({UUID})", printed)[1]
-        for member in others:
-            run_in(member, "/root", on_others)
+        interrupt_each_step(others[0], on_others)
+        run_in(others[1], "/root", on_others)
         accept = fill_in(on_all, "NEW_CLUSTER_ID", cluster_id)
         run_in(survivor, "/root", fill_in(accept, "/var/lib/aspen-backup", "/mnt/backup/aspen"))
         for member in others:
-            run_in(member, "/root", accept)
+            interrupt_each_step(member, accept)
+            member.succeed(f"ls /var/lib/aspen-backup/aspen-*{cluster_id}*")
         cluster.await_members()
         for member in cluster.members:
             assert content(member) == before
@@ -205,7 +215,7 @@ def recover(cluster: SecuredCluster) -> None:
 def rebuild(cluster: SecuredCluster) -> str:
     """Returns the ID of the new cluster."""
     first = cluster.members[0]
-    _, forget, start, restore, resume = blocks(RECOVERY, "Rebuild from a backup", "sh")
+    collect, forget, start, restore, resume = blocks(RECOVERY, "Rebuild from a backup", "sh")
     with subtest("members that have all lost their data form no second cluster"):
         cluster.at_desk("rm backups/*; ssh root@berlin 'mkdir new; aspen backup new/'; scp 'root@berlin:new/*' backups")
         before = content(first)
@@ -220,13 +230,13 @@ def rebuild(cluster: SecuredCluster) -> str:
         first.wait_until_succeeds("systemctl show -P StatusText aspen | grep 'give the node a join ticket'", WAIT_S)
         first.succeed(*wipe)
     with subtest("a rebuilt cluster admits the program's files, but only after the restore"), retrying(cluster, "new"):
-        cluster.at_desk(forget)
+        cluster.at_desk(fill_in(collect, " ".join(MEMBERS), "") + forget)
         first.succeed(f"rm -r {OTHER_DISK}.state")
         cluster.at_desk(start)
         await_more(cluster, "new", "failed")
         assert "/app/" not in content(first)
         cluster.at_desk(fill_in(restore, "aspen-restore/", "aspen-restore/$(ls backups)") + resume)
-        first.succeed("systemctl start aspen-backup-follow")
+        first.succeed("systemctl enable --now aspen-backup-follow")
         assert set(before.splitlines()) <= set(content(first).splitlines())
     cluster_id = json.loads(first.succeed("aspen --json status"))["cluster_id"]
     cluster.at_desk(cluster.login() + f"aspen --cluster-id {cluster_id} status")

@@ -162,6 +162,10 @@ class SecuredCluster:
     def at_desk(self, commands: str) -> str:
         return run_in(self.desk, SECRETS, commands)
 
+    def follow(self, block: str) -> None:
+        """Runs one step of a replacement."""
+        self.at_desk(block)
+
     def set_up(self) -> None:
         make_secret, install_secret, start = blocks(RECIPE, "Set up the members", "sh")
         self.at_desk(make_secret + install_secret)
@@ -175,9 +179,11 @@ class SecuredCluster:
         """Follows the first four steps of a replacement. Returns the section's further blocks, with these names."""
         kept = [name for name in self.names if name != old]
         names = dict(zip((*MEMBERS, SPARE), (*kept, old, new), strict=True))
-        reload, start, list_members, *rest = (renamed(block, names) for block in blocks(MEMBERSHIP, section, "sh"))
+        install, reload, start, list_members, *rest = (renamed(it, names) for it in blocks(MEMBERSHIP, section, "sh"))
         self.publish(kept)
-        self.at_desk(f"""sed -i 's/"{old}"/"{new}"/' aspen.toml\n{reload}{start}""")
+        self.at_desk(f"""sed -i 's/"{old}"/"{new}"/' aspen.toml""")
+        for step in (install, reload, start):
+            self.follow(step)
         self.desk.wait_until_succeeds(f"listed=$({list_members.strip()}); [[ $listed != *{old}* ]]", WAIT_S)
         self.names = [*kept, new]
         self.publish(self.names)
