@@ -8,7 +8,7 @@
       "paris.example.com"
       "rome.example.com"
     ];
-    # Generate it once, and copy it to each machine: (umask 077; head -c 32 /dev/urandom | base64 >aspen-cluster-secret)
+    # Generate it once, and copy it to each machine: (set -C; umask 077; head -c 32 /dev/urandom | base64 >aspen-cluster-secret)
     clusterSecretFile = "/etc/aspen-cluster-secret";
     tls.auto = true;
     backup.enable = true;
