@@ -81,7 +81,7 @@ fn unfinished_change(members: &[Member<'_>]) -> Option<Finding> {
             _ => "continue with step 3, which drops the old secret",
         };
     }
-    let action = format!("{action}. See \"Change the secret\" in docs/operating/secured-cluster.md");
+    let action = format!("{action}. See docs/operating/secrets.md#change-the-secret");
     Some(Finding::new(Severity::Warning, "secret_change_unfinished", message, action))
 }
 
