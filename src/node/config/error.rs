@@ -95,7 +95,7 @@ pub enum ConfigError {
     },
     /// A setting needs the cluster secret, but there is none.
     #[error(
-        "{needed_by} is set, but cluster_secret_file is not, and there is no systemd credential cluster-secret. Create the file with `(umask 077; head -c 32 /dev/urandom | base64 >FILE)`, and copy it to all nodes"
+        "{needed_by} is set, but cluster_secret_file is not, and there is no systemd credential cluster-secret. Create the file with `(set -C; umask 077; head -c 32 /dev/urandom | base64 >FILE)`, and copy it to all nodes"
     )]
     ClusterSecretMissing {
         /// The setting.
