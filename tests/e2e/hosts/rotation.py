@@ -176,9 +176,10 @@ def survive_theft(cluster: SecuredCluster) -> None:
     with subtest("the steps after a theft lose no write, while the stolen machine runs"), retrying(cluster, "theft"):
         await_more(cluster, "theft", "written")
         cluster.publish([member.name for member in kept])
-        fresh = cluster.at_desk(make + "cat fresh-secret").strip()
+        # The thief may also have the secret of an abandoned attempt at these steps.
+        known += cluster.at_desk(make + "cat fresh-secret").split()
         stop_at_second_member(cluster, install)
-        fail_in_terminal(cluster, make)
+        fresh = cluster.at_desk(make + "cat fresh-secret").strip()
         cluster.at_desk(install + remove + survey)
         cluster.at_desk(rotate)
     with subtest("only the fresh secret is left, also if the step is repeated"):
