@@ -212,6 +212,12 @@ def set_up(sites: Sites) -> None:
             assert sites.secrets() == before
         assert "differ" in sites.machines[DESK].fail(f"cd {SECRETS}/../other\n{start}")
         assert sites.secrets() == before
+    with subtest("another cluster's member, whose key is in its data directory, gets no second key"):
+        sites.machines[HOME].succeed("mv /etc/credstore/aspen.iroh-secret-key* /root/")
+        before = sites.secrets()
+        sites.machines[DESK].fail(f"{AS_IN_TERMINAL}cd {SECRETS}/../other\n{install}")
+        assert sites.secrets() == before
+        sites.machines[HOME].succeed("mv /root/aspen.iroh-secret-key* /etc/credstore/")
     with subtest("its checks pass"):
         doctor, backup = blocks(RECIPE, "Check the cluster", "sh")[0].splitlines()
         sites.machines[DESK].wait_until_succeeds(f"{doctor} | grep '{SURVIVES}'", WAIT_S)
