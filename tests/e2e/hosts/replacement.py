@@ -124,13 +124,15 @@ def rebuild_from_chain(cluster: SecuredCluster) -> None:
             member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")
         large = writer.succeed(f"ls -S {BACKUPS}").split()[0]
     with subtest("an interrupted collection spoils no backup, and nothing is restored from it"):
-        fetched = checksums(cluster.desk, f"{SECRETS}/backups")
+        fetched = checksums(cluster.desk, f"{SECRETS}/backups").splitlines()
+        first.succeed(f"echo damaged >{BACKUPS}/{fetched[0].split()[-1]}")
         cluster.desk.succeed(f"rm {interrupt_copy(cluster, collect, cluster.desk, large)}")
-        assert checksums(cluster.desk, f"{SECRETS}/backups") == fetched
+        collected = checksums(cluster.desk, f"{SECRETS}/backups")
+        assert set(fetched) <= set(collected.splitlines()) and large not in collected
         for step in (forget, start):
             cluster.follow(step)
         paste(cluster.desk, restore)
-        assert "/app/" not in content(first)
+        first.fail("test -e /root/aspen-restore")
     with subtest("nor is anything restored after a failed upload"):
         cluster.follow(collect)
         interrupt_upload(cluster, restore, large)
