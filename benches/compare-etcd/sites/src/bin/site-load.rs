@@ -202,7 +202,7 @@ async fn write(
     let client = arguments.connect().await?;
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for number in 0_usize.. {
+    for number in 0..=usize::MAX {
         ticks.tick().await;
         let (key, value) = (format!("{}{number}", arguments.prefix), values.get(number).to_vec());
         let mut client = client.clone();
