@@ -2,6 +2,7 @@
 
 from certificates import use_own_ca
 from driver import Driver, subtest
+from interruptions import paste
 from machines import Host
 from manual import blocks, fill_in
 from secured import (
@@ -26,7 +27,10 @@ LoadCredential=aspen.password.ann
 LoadCredential=aspen.password.bob:/root/bob
 LoadCredentialEncrypted=aspen.password.eve:/root/eve
 """
+SECRETS_DIFFER = "different cluster secrets"
 RANDOM = "head -c 32 /dev/urandom | base64"
+# The command that writes the secrets gets no input, and all other commands run as usual.
+DROPPED_INPUT = 'ssh() { [[ $* != *umask* ]] || exec </dev/null; command ssh "$@"; }\n'
 ENCRYPT = f"{RANDOM} | systemd-creds encrypt --with-key=host --name=aspen.password.eve - /root/eve"
 
 
@@ -150,6 +154,15 @@ def change_secret(cluster: SecuredCluster) -> None:
         cluster.await_members()
         assert installed_secrets(cluster.members) == [secrets] * len(MEMBERS)
 
+    with subtest("no step installs another cluster's secret, nor the new one alone before it was added"):
+        other = fill_in(SECRETS, "/home", "/other")
+        cluster.at_desk(f"mkdir -p {other}; cd {other}; {RANDOM} >cluster-secret; {RANDOM} >new-secret")
+        for step in (drop, *(fill_in(step, "/home", "/other") for step in (add, swap, drop))):
+            fail_in_terminal(cluster, step)
+            assert installed_secrets(cluster.members) == [[old]] * len(MEMBERS)
+    with subtest("a connection that drops before the secrets arrive keeps the member's file"):
+        fail_in_terminal(cluster, DROPPED_INPUT + add)
+        assert installed_secrets(cluster.members) == [[old]] * len(MEMBERS)
     with subtest("adding a second secret fails no write, though it stops and is repeated"), writing(cluster, "add"):
         take(add, [old, new])
     cluster.at_desk("cp ca.pem app/")
@@ -168,7 +181,7 @@ def change_secret(cluster: SecuredCluster) -> None:
 
 
 def survive_theft(cluster: SecuredCluster) -> None:
-    make, install, remove, survey, rotate = blocks(GUIDE, "After a theft", "sh")
+    make, install, remove, doctor, survey, rotate = blocks(GUIDE, "After a theft", "sh")
     *kept, stolen = cluster.members
     old_token = note_secrets(cluster)
     # The thief may also have the secret of an unfinished change.
@@ -180,8 +193,12 @@ def survive_theft(cluster: SecuredCluster) -> None:
         known += cluster.at_desk(make + "cat fresh-secret").split()
         stop_at_second_member(cluster, install)
         fresh = cluster.at_desk(make + "cat fresh-secret").strip()
-        cluster.at_desk(install + remove + survey)
-        cluster.at_desk(rotate)
+        cluster.at_desk(install)
+        cluster.desk.wait_until_succeeds(f"({doctor.strip()} || true) | grep '{SECRETS_DIFFER}'", WAIT_S)
+        cluster.at_desk(remove + survey)
+        report = cluster.desk.execute(doctor)[1]
+        assert kept[0].name in report and SECRETS_DIFFER not in report, report
+        paste(cluster.desk, rotate)
     with subtest("only the fresh secret is left, also if the step is repeated"):
         fail_in_terminal(cluster, install)
         assert fresh not in known and cluster.at_desk("cat *-secret").split() == [fresh]
