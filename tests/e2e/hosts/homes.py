@@ -196,6 +196,8 @@ def set_up(sites: Sites) -> None:
     with subtest("the recipe sets up three members, once a typo is corrected and its last step is repeated"):
         without_waiting = start.rpartition("  for host")[0] + ")"
         sites.at_desk(fill_in(settings, "http://berlin.", "http://brelin.") + without_waiting)
+        # The settings that only the server gets must not land in a table at the end of the file.
+        sites.at_desk("printf '%s\\n' '[roles.reader]' 'read = [\"/read/\"]' >>aspen.toml")
         sites.at_desk("sed -i s/brelin/berlin/ aspen.toml\n" + start)
     with subtest("it admits a program at each site"):
         write(sites.machines[DESK], f"{SECRETS}/port.conf", blocks(RECIPE, "Admit a program", "ini")[0])
