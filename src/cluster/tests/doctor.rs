@@ -338,6 +338,12 @@ fn a_change_of_the_secret_is_reported_with_the_step_of_each_member() {
         let finding = holding(lines, changing).diagnose().findings.remove(0);
         assert!(finding.message.contains(state) && finding.action.contains(next), "{finding:?}");
     }
+
+    let mut cluster = holding(["ba", "ba", "ab"], changing);
+    cluster.setups.remove(&NodeId(3));
+    let finding = cluster.diagnose().findings.remove(0);
+    assert!(finding.message.ends_with("The step of 3 is unknown"), "{finding:?}");
+    assert!(finding.action.starts_with("bring every member back"), "{finding:?}");
 }
 
 #[test]

@@ -31,7 +31,8 @@ pub(super) fn findings(topology: &Topology<'_>, setups: &BTreeMap<NodeId, Setup>
     if differ_in_secrets(&members) {
         findings.push(secrets(&members, Severity::Warning, "a wiped machine may be unable to return"));
     } else {
-        findings.extend(unfinished_change(&members));
+        let silent = topology.nodes.iter().filter(|node| !setups.contains_key(&node.id()));
+        findings.extend(unfinished_change(&members, &silent.map(Node::named).collect::<Vec<_>>()));
     }
     findings.extend(mixed_auto_tls(&members));
     findings.extend(tokens(&members));
@@ -55,8 +56,8 @@ fn secrets(members: &[Member<'_>], severity: Severity, effect: &str) -> Finding 
 }
 
 /// Reports the members whose secret has two lines. If the last round of a change misses one, the old secret
-/// stays valid.
-fn unfinished_change(members: &[Member<'_>]) -> Option<Finding> {
+/// stays valid. `silent` names the members that have not told their secrets, and may have missed a step.
+fn unfinished_change(members: &[Member<'_>], silent: &[String]) -> Option<Finding> {
     let nodes = named(members, |it| it.secrets.len() > 1)?;
     let mut message =
         format!("a change of the cluster secret is unfinished: two secrets are valid on {nodes}");
@@ -80,6 +81,10 @@ fn unfinished_change(members: &[Member<'_>]) -> Option<Finding> {
             }
             _ => "continue with step 3, which drops the old secret",
         };
+    }
+    if !silent.is_empty() {
+        message = format!("{message}. The step of {} is unknown", silent.join(", "));
+        action = "bring every member back before the next step. If one is lost for good, finish the steps without it";
     }
     let action = format!("{action}. See docs/operating/secrets.md#change-the-secret");
     Some(Finding::new(Severity::Warning, "secret_change_unfinished", message, action))
