@@ -84,7 +84,7 @@ fn unfinished_change(members: &[Member<'_>], silent: &[String]) -> Option<Findin
     }
     if !silent.is_empty() {
         message = format!("{message}. The step of {} is unknown", silent.join(", "));
-        action = "bring every member back before the next step. If one is lost for good, finish the steps without it";
+        action = "bring every member back before the next step. If one is lost permanently, finish the steps without it";
     }
     let action = format!("{action}. See docs/operating/secrets.md#change-the-secret");
     Some(Finding::new(Severity::Warning, "secret_change_unfinished", message, action))
