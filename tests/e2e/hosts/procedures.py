@@ -110,9 +110,20 @@ def use_laptop(cluster: SecuredCluster) -> None:
         assert "admin" in cluster.at_desk(audit)
         cluster.desk.fail(f"runuser -u nobody -- {audit}")
         cluster.desk.succeed("systemctl stop console")
-    with subtest("it fetches a member's backups, and takes a new one"):
-        interrupt_each_step(cluster.desk, blocks(RECIPE, "Fetch a backup", "sh")[0])
+    [fetch] = blocks(RECIPE, "Fetch a backup", "sh")
+    with subtest("a fetch that fails its check adds nothing to the backups"):
+        # The check of a directory reads only the files whose names Aspen could have generated.
+        intact = cluster.members[0].succeed("ls /var/lib/aspen-backup/aspen-*.backup").split()[0]
+        damaged = re.sub(r"aspen-\d{4}", "aspen-2001", intact)
+        cluster.members[0].succeed(f"echo damaged >{damaged}")
+        paste(cluster.desk, fetch)
+        cluster.members[0].succeed(f"rm {damaged}")
+        assert cluster.at_desk("ls backups") == ""
+        of_failed_fetch = cluster.at_desk("cksum incoming*/*").splitlines()
+    with subtest("it fetches a member's backups, keeps the files of the failed fetch, and takes a new backup"):
+        interrupt_each_step(cluster.desk, fetch)
         assert cluster.at_desk("cd backups; cksum *") == cluster.members[0].succeed("cd /var/lib/aspen-backup; cksum *")
+        assert set(of_failed_fetch) <= set(cluster.at_desk("cksum incoming*/*").splitlines())
         cluster.at_desk("aspen backup today.aspen; aspen backup --check today.aspen")
     cluster.desk.succeed("aspen context use none")
 

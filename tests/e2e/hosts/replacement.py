@@ -125,12 +125,10 @@ def rebuild_from_chain(cluster: SecuredCluster) -> None:
         large = writer.succeed(f"ls -S {BACKUPS}").split()[0]
     with subtest("an interrupted collection spoils no backup, and nothing is restored from it"):
         fetched = checksums(cluster.desk, f"{SECRETS}/backups").splitlines()
-        cluster.at_desk("mkdir -p incoming; echo kept >incoming/of-a-failed-fetch")
         first.succeed(f"echo damaged >{BACKUPS}/{fetched[0].split()[-1]}")
         cluster.desk.succeed(f"rm {interrupt_copy(cluster, collect, cluster.desk, large)}")
         collected = checksums(cluster.desk, f"{SECRETS}/backups")
         assert set(fetched) <= set(collected.splitlines()) and large not in collected
-        assert cluster.at_desk("cat incoming/of-a-failed-fetch") == "kept\n"
         for step in (forget, start):
             cluster.follow(step)
         paste(cluster.desk, restore)
