@@ -40,6 +40,8 @@ def replace_all(cluster: SecuredCluster) -> None:
     berlin.succeed(FOLLOW)
     with subtest("a new machine replaces a running one, and no write fails"), writing(cluster, "planned"):
         retire, move_backups = cluster.replace(PLANNED, "rome", "oslo")
+        # An interrupted change of the secret leaves this copy of it.
+        rome.succeed("cd /etc/credstore; cp aspen.cluster-secret aspen-next")
         cluster.follow(retire)
         backups = checksums(rome, BACKUPS)
         cluster.follow(move_backups)
