@@ -1,9 +1,11 @@
 """The scenario `replacement`: replaces all three machines by the manual, and restores from the backups that remain."""
 
+import re
+
 from driver import Driver, subtest
 from interruptions import interrupt_copy, interrupt_each_step, paste
 from machines import Host
-from manual import DOCS, blocks, commands
+from manual import DOCS, blocks, commands, fill_in
 from secured import DESK, MEMBERS, RECIPE, SECRETS, WAIT_S, SecuredCluster, await_chain, content, fresh_hosts, write
 from writers import writing
 
@@ -112,6 +114,15 @@ def interrupt_upload(cluster: SecuredCluster, restore: str, large: str) -> None:
     assert first.succeed(f"aspen get /app/chained --backup {directory}") == "early"
 
 
+def fail_to_fetch(cluster: SecuredCluster, writer: Driver) -> None:
+    """Fetches the backups of the chain's writer while one old backup there is corrupt."""
+    intact = writer.succeed(f"ls {BACKUPS}/aspen-*.backup").split()[0]
+    damaged = re.sub(r"aspen-\d{4}", "aspen-2001", intact)
+    writer.succeed(f"echo damaged >{damaged}")
+    paste(cluster.desk, fill_in(blocks(RECIPE, "Fetch a backup", "sh")[0], "berlin", writer.name))
+    writer.succeed(f"rm {damaged}")
+
+
 def rebuild_from_chain(cluster: SecuredCluster) -> None:
     first, writer = cluster.members[0], cluster.machines["cairo"]
     steps = blocks("operating/recovery.md", "Rebuild from a backup", "sh")
@@ -125,12 +136,21 @@ def rebuild_from_chain(cluster: SecuredCluster) -> None:
         for member in cluster.members:
             member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")
         large = writer.succeed(f"ls -S {BACKUPS}").split()[0]
+    with subtest("the page's command takes the whole chain out of a failed fetch"):
+        fail_to_fetch(cluster, writer)
+        of_failed_fetch = cluster.at_desk("cksum incoming-*/*")
+        [move] = re.findall(r"`(mv [^`]*incoming[^`]*)`", (DOCS / "operating/recovery.md").read_text())
+        # The command runs on a copy, because the next subtests collect the chain from the members.
+        in_copy = "mkdir -p /root/copy/backups; cp -r incoming-* /root/copy; cd /root/copy"
+        assert cluster.at_desk(f"{in_copy}; {move}; aspen get /app/chained --backup backups/") == "last"
+        cluster.desk.succeed("rm -r /root/copy")
     with subtest("an interrupted collection spoils no backup, and nothing is restored from it"):
         fetched = checksums(cluster.desk, f"{SECRETS}/backups").splitlines()
         first.succeed(f"echo damaged >{BACKUPS}/{fetched[0].split()[-1]}")
         cluster.desk.succeed(f"rm {interrupt_copy(cluster, collect, cluster.desk, large)}")
         collected = checksums(cluster.desk, f"{SECRETS}/backups")
         assert set(fetched) <= set(collected.splitlines()) and large not in collected
+        assert cluster.at_desk("cksum incoming-*/*") == of_failed_fetch
         for step in (forget, start):
             cluster.follow(step)
         paste(cluster.desk, restore)
