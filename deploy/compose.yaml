@@ -2,7 +2,7 @@
 name: aspen
 
 x-node: &node
-  image: localhost/aspen:0.2.0
+  image: localhost/aspen:0.3.0
   command:
     - --initial-cluster=aspen1,aspen2,aspen3
     - --http-addr=[::]:4600

@@ -87,7 +87,7 @@ spec:
                     app.kubernetes.io/name: aspen
       containers:
         - name: aspen
-          image: localhost/aspen:0.2.0
+          image: localhost/aspen:0.3.0
           args:
             - --initial-cluster=aspen-0.aspen-peers,aspen-1.aspen-peers,aspen-2.aspen-peers
             # The names of the Service, for the certificates.
