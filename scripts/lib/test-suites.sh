@@ -10,7 +10,7 @@ SUITES_THAT_RUN_ALONE='memory dependency'
 SUITES_ON_RELEASE_BUILD='across-sites fleet healing import kubernetes-at-size migration sizes upgrade'
 SUITES_WITH_OWN_BUILD='newest-http packages'
 # The last release, and the last one that this build refuses as a peer.
-UPGRADED_RELEASES=(7c21ffa0 6f9cbf0)
+UPGRADED_RELEASES=(54f2821c 7c21ffa0)
 
 # The arguments of each suite whose full form takes too much time or memory.
 declare -A SHORT_FORM=(

@@ -1,8 +1,7 @@
-"""Upgrades from release 0.1.7, whose members cannot be in one cluster with this build."""
+"""Upgrades from release 0.1.9, whose members cannot be in one cluster with this build."""
 
 import os
 import re
-import secrets
 from pathlib import Path
 from typing import Any
 
@@ -29,13 +28,13 @@ from host import PATIENCE_S, Host, wait_for
 from scenario import phase
 from stores import Aspen
 
-OLD_VERSION = 5
-REASON = "runs release 0.1.7 or earlier"
+OLD_VERSION = 6
+REASON = "runs release 0.1.9 or earlier"
 ACTION = "install the new release on every node"
 
 
 def use_old_cluster(store: Aspen, load: Load) -> None:
-    with phase("writers and watchers use three members of 0.1.7"):
+    with phase("writers and watchers use three members of 0.1.9"):
         wait_for(f"version {OLD_VERSION}", lambda: cluster_versions(store) == {OLD_VERSION})
         load.await_writes(WRITES_EACH)
 
@@ -56,42 +55,27 @@ def assert_pin_holds_version(store: Aspen, load: Load) -> None:
     start(store, load, 3, NEW)
 
 
-def write_through_each(store: Aspen, key: str) -> None:
-    for member in store.members:
-        put = {"put": {"key": f"{key}/{member}", "value": ""}}
-        wait_for(f"a put through member {member}", lambda member=member, put=put: store.request(member, "/write", put))
+def change_permissions(store: Aspen) -> Any:
+    return store.request(1, "/clients/changed/rights", {"add": {"read_prefixes": ["added/"]}})
 
 
-def authors(store: Aspen, member: int, key: str) -> set[str | None]:
-    """The kinds of the authors under a prefix, with None for an unknown author."""
-    kinds: set[str | None] = set()
-    query: dict[str, Any] = {"prefix": f"{key}/"}
-    while True:
-        page = wait_for(f"the history at member {member}", lambda: store.request(member, "/history", query))
-        kinds |= {change.get("author", {}).get("kind") for change in page["changes"]}
-        if "next" not in page:
-            return kinds
-        query["resume"] = page["next"]
+def read_prefixes(store: Aspen, member: int) -> list[str]:
+    [client] = wait_for(f"the clients at member {member}", lambda: store.request(member, "/clients"))["clients"]
+    return client["rights"].get("read_prefixes", [])
 
 
-def rotate_token(store: Aspen) -> Any:
-    return store.request(1, "/clients/rotated/token", {"token": f"aspentoken{secrets.token_hex(32)}"})
-
-
-def finalize_and_use_authors(store: Aspen, load: Load) -> None:
-    with phase("before the version rises, writes have no authors, and a token cannot be replaced"):
-        write_through_each(store, "before")
-        assert store.request(1, "/clients", {"name": "rotated", "token": True})
-        assert not rotate_token(store)
+def finalize_and_change_permissions(store: Aspen, load: Load) -> None:
+    with phase("before the version rises, a client's permissions cannot be changed"):
+        assert store.request(1, "/clients", {"name": "changed", "token": True, "rights": {"prefixes": ["own/"]}})
+        assert not change_permissions(store)
     finalize(store)
-    with phase("new writes have authors, also on a member that heals by a snapshot, and a token is replaced"):
-        write_through_each(store, "after")
-        wait_for("a rotation", lambda: rotate_token(store))
+    with phase("they are changed, also on a member that heals by a snapshot"):
+        wait_for("the change", lambda: change_permissions(store))
         purge_first_entries(store)
         make_leader(store, 1)
         wipe(store, load, 2)
         for member in store.members:
-            assert (authors(store, member, "before"), authors(store, member, "after")) == ({None}, {"anonymous"})
+            assert read_prefixes(store, member) == ["added/"]
 
 
 def play_with_all(old_program: str) -> None:
@@ -107,7 +91,7 @@ def play_with_all(old_program: str) -> None:
             assert cluster_versions(store) == {OLD_VERSION}
         with phase("a member's pin holds the version, also while that member is down"):
             assert_pin_holds_version(store, load)
-        finalize_and_use_authors(store, load)
+        finalize_and_change_permissions(store, load)
         check_writes(load)
 
 

@@ -1,6 +1,7 @@
 """A rolling upgrade, a downgrade and a second upgrade, from a release that can be in one cluster with this build."""
 
 import os
+from pathlib import Path
 
 import grpc
 from load import LEASE_TTL_S, Load
@@ -29,7 +30,10 @@ from scenario import phase
 from stores import Aspen, Store, write_settings
 
 # The newest cluster version of the earlier release.
-OLD_VERSION = 6
+OLD_VERSION = 7
+ADDS_VERSION = NEWEST_VERSION > OLD_VERSION
+# Both releases support this version, and only a pin holds this build's clusters at it.
+PINNED_VERSION = NEWEST_VERSION - 1
 # A delete of so many keys is applied in several steps.
 BULK_COUNT = 25_000
 BULK = b"bulk/"
@@ -105,16 +109,28 @@ def downgrade(store: Aspen, load: Load, old_program: str) -> None:
         assert store.request(1, "/v3/auth/role/list", {})["roles"] == ["added"]
 
 
+def upgrade_all(store: Aspen, load: Load) -> None:
+    for member in store.members:
+        stop(store, member)
+        start(store, load, member, NEW)
+
+
 def downgrade_and_upgrade(store: Aspen, load: Load, old_program: str) -> None:
-    with phase(f"the cluster stays at version {OLD_VERSION}, and the downgrade window is open"):
-        wait_for("the window's end", lambda: (status(store, 1).get("upgrade") or {}).get("rollback_until_ms"))
+    with phase(f"the cluster stays at version {OLD_VERSION}, so a downgrade is possible"):
+        if ADDS_VERSION:
+            wait_for("the window's end", lambda: (status(store, 1).get("upgrade") or {}).get("rollback_until_ms"))
+        else:
+            assert not status(store, 1).get("upgrade"), "an upgrade of the cluster version is pending"
         assert cluster_versions(store) == {OLD_VERSION}
     downgrade(store, load, old_program)
     with phase("all members are upgraded again"):
-        for member in store.members:
-            stop(store, member)
-            start(store, load, member, NEW)
+        upgrade_all(store, load)
         assert cluster_versions(store) == {OLD_VERSION}
+    if ADDS_VERSION:
+        end_downgrade_window(store, load, old_program)
+
+
+def end_downgrade_window(store: Aspen, load: Load, old_program: str) -> None:
     finalize(store)
     with phase("the earlier release refuses the data, and leaves it unharmed"):
         stop(store, 3)
@@ -155,7 +171,8 @@ def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client]) -> None:
             load.await_writes(WRITES_EACH)
             assert_control_calls_cross_versions(store)
             assert_top_has_all_members(store, member)
-            assert_finalize_is_refused(store, "is not upgraded yet")
+            if ADDS_VERSION:
+                assert_finalize_is_refused(store, "is not upgraded yet")
         if member != 2:
             with phase(f"it revokes a lease with {BULK_COUNT} keys, is killed, and comes back"):
                 revoke_large_lease(clients[member - 1])
@@ -219,13 +236,19 @@ def play_with_relays(old_program: str) -> None:
 
 
 def play_with_a_pin(old_program: str) -> None:
-    pinned = f"cluster_version_max = {OLD_VERSION}\nrollback_window_s = 0"
-    with Aspen(Host(os.getpid()), settings=pinned) as store, Load(store) as load:
+    pin = f"cluster_version_max = {PINNED_VERSION}\n"
+    with Aspen(Host(os.getpid()), settings=f"{pin}rollback_window_s = 0") as store, Load(store) as load:
         with phase("this build creates a cluster, whose pin holds the version although it has no downgrade window"):
-            wait_for(f"version {OLD_VERSION}", lambda: cluster_versions(store) == {OLD_VERSION})
+            wait_for(f"version {PINNED_VERSION}", lambda: cluster_versions(store) == {PINNED_VERSION})
             load.await_writes(WRITES_EACH)
             assert_finalize_is_refused(store, "pins the version")
         downgrade(store, load, old_program)
+        with phase("all members are upgraded again without the pin, and the version rises"):
+            assert cluster_versions(store) == {PINNED_VERSION}
+            settings = Path("aspen.toml")
+            settings.write_text(settings.read_text().replace(pin, ""))
+            upgrade_all(store, load)
+            wait_for(f"version {NEWEST_VERSION}", lambda: cluster_versions(store) == {NEWEST_VERSION})
         check_writes(load)
 
 
