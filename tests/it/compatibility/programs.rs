@@ -15,7 +15,6 @@ mod embedded;
 mod hello;
 
 #[rustfmt::skip]
-#[allow(clippy::unnecessary_to_owned, reason = "its release needed owned keys")]
 #[path = "../../fixtures/baseline/programs/replicated.rs"]
 mod replicated;
 
