@@ -1,7 +1,7 @@
 {
   description = "Aspen, a linearizable, replicated key-value store that ships as an appliance";
 
-  inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.05";
+  inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.11";
 
   outputs =
     { self, nixpkgs }:
