@@ -6,7 +6,8 @@
 //! in etcd's format. From release 0.1.3 on, each also has a backup chain, and its data has compressed values
 //! and times of revisions. From release 0.1.4 on, each also has an export, its backups are compressed, and
 //! its log has a lineage. Releases 0.1.5 to 0.1.7 have the same formats, but openraft 0.10.2 and redb 5
-//! wrote them. Release 0.1.8 adds authors, two clients, and a file of contexts, and 0.1.9 has the same.
+//! wrote them. Release 0.1.8 adds authors, two clients, and a file of contexts, and 0.1.9 has the same. The
+//! samples of 0.2.0 hold that too, at cluster version 7.
 
 mod authors;
 mod backup;
@@ -60,6 +61,7 @@ fn expected_of(release: &str, file: &str) -> Value {
         "0.1.7" => ("546be376-88a1-4edc-ae7c-05ba5471ecb6", 5),
         "0.1.8" => ("e38071ad-6403-437b-9a02-ce2dbd42e755", 6),
         "0.1.9" => ("1586cd69-c9d7-4494-904c-5793608df2c5", 6),
+        "0.2.0" => ("e46801fc-3843-4111-a79a-a5e160ce4149", 7),
         _ => panic!("the cluster of {release} is not listed"),
     };
     let mut expected = read_json(&format!("{release}/{file}"));
@@ -412,6 +414,16 @@ fn the_data_directory_of_a_stopped_0_1_9_opens_intact() {
 #[test]
 fn the_data_directory_of_a_killed_0_1_9_opens_intact() {
     assert_opens_with_times("0.1.9/data-dir-killed.tar.gz", &expected_of("0.1.9", "expected-killed.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_stopped_0_2_0_opens_intact() {
+    assert_opens_with_times("0.2.0/data-dir.tar.gz", &expected_of("0.2.0", "expected.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_killed_0_2_0_opens_intact() {
+    assert_opens_with_times("0.2.0/data-dir-killed.tar.gz", &expected_of("0.2.0", "expected-killed.json"));
 }
 
 #[test]

@@ -15,6 +15,7 @@ const RELEASES: &[(&str, &str)] = &[
     ("0.1.7", "6f9cbf0"),
     ("0.1.8", "e13a636f"),
     ("0.1.9", "7c21ffa0"),
+    ("0.2.0", "54f2821c"),
 ];
 
 /// The commit of a release.

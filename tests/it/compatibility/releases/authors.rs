@@ -74,6 +74,16 @@ fn the_state_and_the_log_of_a_killed_0_1_9_keep_their_authors() {
     assert_opens_with_authors("0.1.9/data-dir-killed.tar.gz", &expected_of("0.1.9", "expected-killed.json"));
 }
 
+#[test]
+fn the_state_of_a_stopped_0_2_0_keeps_its_authors() {
+    assert_opens_with_authors("0.2.0/data-dir.tar.gz", &expected_of("0.2.0", "expected.json"));
+}
+
+#[test]
+fn the_state_and_the_log_of_a_killed_0_2_0_keep_their_authors() {
+    assert_opens_with_authors("0.2.0/data-dir-killed.tar.gz", &expected_of("0.2.0", "expected-killed.json"));
+}
+
 /// The log is not purged, so the new member applies all old entries.
 #[test]
 fn a_new_member_reads_the_authors_from_the_log_of_0_1_8() {
@@ -111,4 +121,9 @@ fn the_change_files_of_0_1_8_name_their_authors() {
 #[test]
 fn the_change_files_of_0_1_9_name_their_authors() {
     assert_change_files_name_their_authors("0.1.9");
+}
+
+#[test]
+fn the_change_files_of_0_2_0_name_their_authors() {
+    assert_change_files_name_their_authors("0.2.0");
 }

@@ -152,3 +152,12 @@ fn a_compressed_backup_of_0_1_9_is_restored_with_its_users_and_clients() {
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
+
+#[test]
+fn a_compressed_backup_of_0_2_0_is_restored_with_its_users_and_clients() {
+    let expected = expected_of("0.2.0", "expected.json");
+    let base = tempfile::tempdir().unwrap();
+    let node = assert_backup_restores(&fixture("0.2.0/backup.aspen"), &expected, base.path());
+    assert_access(&node, &expected);
+    assert_passwords(&node, &expected);
+}

@@ -155,3 +155,14 @@ fn a_chain_of_0_1_9_is_restored_as_of_earlier_times_and_revisions() {
     // Revision 61 is in a hole, in which only the keys are known.
     assert_history_restores("0.1.9", &["--users", "skip"]);
 }
+
+#[test]
+fn a_chain_of_0_2_0_is_checked_and_restored_with_its_leases_and_users() {
+    assert_end_restores("0.2.0");
+}
+
+#[test]
+fn a_chain_of_0_2_0_is_restored_as_of_earlier_times_and_revisions() {
+    // Revision 61 is in a hole, in which only the keys are known.
+    assert_history_restores("0.2.0", &["--users", "skip"]);
+}

@@ -44,3 +44,8 @@ fn the_contexts_of_0_1_8_are_listed_and_outlast_a_change() {
 fn the_contexts_of_0_1_9_are_listed_and_outlast_a_change() {
     assert_listed_and_changed("0.1.9");
 }
+
+#[test]
+fn the_contexts_of_0_2_0_are_listed_and_outlast_a_change() {
+    assert_listed_and_changed("0.2.0");
+}

@@ -57,3 +57,8 @@ fn an_export_of_0_1_8_is_imported_and_exported_again() {
 fn an_export_of_0_1_9_is_imported_and_exported_again() {
     assert_imports_and_exports_again("0.1.9");
 }
+
+#[test]
+fn an_export_of_0_2_0_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("0.2.0");
+}
