@@ -4,7 +4,7 @@
 
 /// Why the node is refused. The node's name goes before this text.
 pub const REASON: &str =
-    "runs release 0.1.7 or earlier, which cannot be in one cluster with release 0.2.0 or later";
+    "runs release 0.1.9 or earlier, which cannot be in one cluster with release 0.3.0 or later";
 
 /// The remedy. The refused node prints it too, so it must be clear on either side.
 pub const ACTION: &str = "install the new release on every node that still runs the old one, and keep its data directory. The cluster serves once a majority of its voters runs the new release";

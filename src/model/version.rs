@@ -74,7 +74,7 @@ impl ClusterVersion {
     pub const SEVENTH: Self = Self(7);
 
     /// The version that the build of every peer must support, whatever version the cluster has.
-    pub const REQUIRED_OF_PEERS: Self = Self::SIXTH;
+    pub const REQUIRED_OF_PEERS: Self = Self::SEVENTH;
 
     /// The newest version that this build supports. It also supports all earlier ones.
     pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::SEVENTH };

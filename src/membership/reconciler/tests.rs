@@ -333,7 +333,7 @@ fn one_of_two_answering_voters_is_not_removed() {
 #[test]
 fn a_machine_whose_build_is_too_old_waits_whatever_its_cause() {
     let joiner =
-        Joiner { public_key: key(3), incarnation: 2, wants_vote: true, supports: ClusterVersion::FIFTH };
+        Joiner { public_key: key(3), incarnation: 2, wants_vote: true, supports: ClusterVersion::SIXTH };
     let held = Held { owner: Some((id(3), 1)), committed: None };
     let view = declared(3, 3).silent(3);
     assert!(joiner.supports >= view.version, "the cluster's version alone would admit it");
@@ -342,7 +342,7 @@ fn a_machine_whose_build_is_too_old_waits_whatever_its_cause() {
         let call = ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position: None };
         let verdict = verdict(&view, &call, &Dossier::default());
         assert!(
-            matches!(&verdict, Verdict::Wait(it) if it.message.contains("0.1.7 or earlier")),
+            matches!(&verdict, Verdict::Wait(it) if it.message.contains("0.1.9 or earlier")),
             "{verdict:?}"
         );
     }

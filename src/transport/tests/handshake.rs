@@ -124,7 +124,7 @@ async fn a_hello_that_is_wrong_is_refused_with_the_reason() {
     let mut wrong_cluster = right.clone();
     wrong_cluster.cluster_id = Some(theirs);
     let mut too_old = right.clone();
-    too_old.process.supports = ClusterVersion::FIFTH;
+    too_old.process.supports = ClusterVersion::SIXTH;
     let refusals = [
         (too_old, Refusal::Apart(LinkError::TooOld(NodeId(2)).to_string())),
         (wrong_target, Refusal::NotMe { own: NodeId(1), asked: NodeId(3) }),

@@ -55,7 +55,7 @@ async fn answer_of_a_release_that_is_too_old_is_refused_and_never_counts_against
                 node_id: inner.target,
                 cluster_id: None,
                 info: old.peer().info,
-                process: Process { supports: ClusterVersion::FIFTH, ..process() },
+                process: Process { supports: ClusterVersion::SIXTH, ..process() },
                 boots: Vec::new(),
                 testimony: None,
             };
@@ -65,7 +65,7 @@ async fn answer_of_a_release_that_is_too_old_is_refused_and_never_counts_against
         };
         let peer = old.peer();
         let (reason, ()) = tokio::join!(answer, assert_finds(&node, &peer, Occupant::TooOld));
-        assert!(reason.contains("node 2 runs release 0.1.7 or earlier"), "{reason}");
+        assert!(reason.contains("node 2 runs release 0.1.9 or earlier"), "{reason}");
         let peers = KnownPeers::new(node.transport.clone());
         assert_eq!((peers.refusal(), peers.isolation_cause()), (None, Some(reason)));
     }

@@ -297,8 +297,8 @@ fn a_starting_node_defers_to_a_longer_log_while_that_answers_and_can_win() {
 #[test]
 fn a_build_that_is_too_old_delays_no_election_but_can_prove_a_rollback() {
     let mut old = introduction(3, 12);
-    old.process.supports = ClusterVersion::FIFTH;
-    let at_its_version = |meeting: &mut Meeting<'_>| meeting.version = ClusterVersion::FIFTH;
+    old.process.supports = ClusterVersion::SIXTH;
+    let at_its_version = |meeting: &mut Meeting<'_>| meeting.version = ClusterVersion::SIXTH;
     let mut node = Node::new();
     node.meets_so(&old, at_its_version);
     assert_eq!(node.after(SECOND, Event::Asked), Stage::Member);
