@@ -38,7 +38,7 @@ pub struct Declaration {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UsersReport>,
     /// A hash of the users, roles and permissions in the node's settings, without the passwords. Members
-    /// revoke only while theirs are equal. Absent if the settings declare none, and before release 0.2.0.
+    /// revoke only while theirs are equal. Absent if the settings declare none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users_digest: Option<String>,
     /// The node's settings and timer that determine when the cluster version may be raised. Once it is

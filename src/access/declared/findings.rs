@@ -80,7 +80,6 @@ fn reason(answer: &Answer) -> &'static str {
     match answer {
         Answer::Down => "does not answer",
         Answer::Nothing => "declares no users or roles",
-        Answer::OlderRelease => "runs an older release",
         Answer::Digest(_) => "declares other users or roles",
     }
 }
@@ -115,7 +114,7 @@ fn unavailable(reasons: &[String]) -> Finding {
     if !reasons.is_empty() {
         message = format!("{message}, and {}", reasons.join(", and "));
     }
-    let action = "upgrade all members, and let the cluster version rise, as `aspen status` describes. Until then, revoke with `aspen user` or `aspen role`";
+    let action = "let the cluster version rise, as `aspen status` describes. Until then, revoke with `aspen user` or `aspen role`";
     Finding::new(Severity::Note, "revocation_unavailable", message, action)
 }
 

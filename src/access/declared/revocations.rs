@@ -28,8 +28,6 @@ pub enum Answer {
     Down,
     /// The member declares no users and no roles.
     Nothing,
-    /// The member declares users or roles, and runs a release that reports no digest of them.
-    OlderRelease,
     /// The member's [`Declared::digest`].
     Digest(String),
 }
@@ -41,11 +39,8 @@ pub type Answers = BTreeMap<NodeId, Answer>;
 pub fn answers(views: &[MemberView]) -> Answers {
     let answer = |view: &MemberView| {
         let Some(report) = &view.report else { return Answer::Down };
-        match report.vitals.declaration.as_ref().map(|it| (&it.users_digest, &it.users)) {
-            Some((Some(digest), _)) => Answer::Digest(digest.clone()),
-            Some((None, Some(_))) => Answer::OlderRelease,
-            Some((None, None)) | None => Answer::Nothing,
-        }
+        let digest = report.vitals.declaration.as_ref().and_then(|it| it.users_digest.clone());
+        digest.map_or(Answer::Nothing, Answer::Digest)
     };
     views.iter().map(|view| (view.node_id, answer(view))).collect()
 }

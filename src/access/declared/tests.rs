@@ -64,7 +64,7 @@ fn the_doctor_names_the_member_that_blocks_a_revocation() {
     for (answer, reason) in [
         (Answer::Down, "node 2 does not answer"),
         (Answer::Nothing, "node 2 declares no users or roles"),
-        (Answer::OlderRelease, "node 2 runs an older release"),
+        (Answer::Digest("other".to_owned()), "node 2 declares other users or roles"),
     ] {
         assert_eq!(found(&settings(), &stored, answer.clone()), []);
         let [finding] = &found(&narrowed, &stored, answer)[..] else { panic!("{reason}") };
@@ -77,8 +77,8 @@ fn the_doctor_names_the_member_that_blocks_a_revocation() {
     assert!(gone.action.ends_with("`aspen user delete ann`, `aspen role delete app`"), "{gone:?}");
 
     let older = Stored { version: ClusterVersion::SIXTH, recorded: BTreeSet::new(), ..stored };
-    let [note] = &found(&settings(), &older, Answer::OlderRelease)[..] else { panic!() };
-    assert!(note.message.ends_with("below cluster version 7, and node 2 runs an older release"), "{note:?}");
+    let [note] = &found(&settings(), &older, Answer::Down)[..] else { panic!() };
+    assert!(note.message.ends_with("below cluster version 7, and node 2 does not answer"), "{note:?}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Runs the members' decisions through random histories: rolling deployments and their rollbacks, members
-//! that are down, declare nothing or run an older release, commands, restores from another cluster, and
-//! leader changes. A member reads, polls and writes in separate turns, so all of that also happens in
-//! mid-round.
+//! that are down or declare nothing, a late rise of the cluster version, commands, restores from another
+//! cluster, and leader changes. A member reads, polls and writes in separate turns, so all of that also
+//! happens in mid-round.
 //!
 //! # Invariants
 //!
@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use aspen_model::status::{MemberReport, MemberView};
-use aspen_model::{ClusterVersion, Declaration, NodeId, ROOT, UsersReport};
+use aspen_model::{ClusterVersion, Declaration, NodeId, ROOT};
 use aspen_store::mvcc::declared::Item;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -36,7 +36,6 @@ const SETTLING_ROUNDS_MAX_COUNT: usize = 50;
 struct Member {
     declared: Declared,
     is_down: bool,
-    is_older: bool,
     round: Round,
 }
 
@@ -91,8 +90,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let first = random_settings(&mut random);
-        let is_older = random.random_bool(0.3);
-        let member = |_| Member { declared: first.clone(), is_older, ..Member::default() };
+        let member = |_| Member { declared: first.clone(), ..Member::default() };
         let members = (0..random.random_range(1..=4)).map(member).collect();
         let state = Stored { version: ClusterVersion::SIXTH, ..Stored::default() };
         let deployments = vec![first];
@@ -117,15 +115,11 @@ impl World {
                 self.start(index, declared);
             }
             5 => self.members[index].is_down = true,
-            6 => self.members[index].is_older = !self.state.keeps_record(),
             7 => self.restore(),
             8 | 9 => self.command(),
             // A new leader loses the writes in flight. Those that it commits are the turns before this one.
             10 => self.members.iter_mut().for_each(|member| member.round = Round::Reads),
-            11..=14 => self.members[index].is_older = false,
-            15..=19 if self.members.iter().all(|it| !it.is_older) => {
-                self.state.version = ClusterVersion::SEVENTH;
-            }
+            15..=19 => self.state.version = ClusterVersion::SEVENTH,
             20..=34
                 if self.members[index].is_down || self.members[index].declared.items() != newest.items() =>
             {
@@ -136,8 +130,7 @@ impl World {
     }
 
     fn start(&mut self, index: usize, declared: Declared) {
-        self.members[index] =
-            Member { declared, is_older: self.members[index].is_older, ..Member::default() };
+        self.members[index] = Member { declared, ..Member::default() };
     }
 
     fn restore(&mut self) {
@@ -168,8 +161,7 @@ impl World {
                 return MemberView::without_report(NodeId(node_id), Some(0), "down".to_owned());
             }
             let mut declaration = Declaration::default();
-            declaration.users = (!member.declared.is_empty()).then(UsersReport::default);
-            declaration.users_digest = member.declared.digest().filter(|_| !member.is_older);
+            declaration.users_digest = member.declared.digest();
             let mut report = MemberReport::default();
             report.vitals.declaration = Some(declaration);
             MemberView::with_report(NodeId(node_id), report)
@@ -183,17 +175,16 @@ impl World {
             return;
         }
         let round = std::mem::take(&mut self.members[index].round);
-        let Member { declared, is_older, .. } = &self.members[index];
+        let declared = &self.members[index].declared;
         self.members[index].round = match round {
             Round::Reads => match additions::steps(declared, &self.state, &BTreeMap::new()) {
-                steps if steps.is_empty() && !is_older => Round::Polls(self.state.clone()),
+                steps if steps.is_empty() => Round::Polls(self.state.clone()),
                 steps => Round::Writes { revision: self.state.revision, steps: steps.into(), in_force: None },
             },
             Round::Polls(stored) => {
                 let answers = revocations::answers(&self.views());
                 let changes = revocations::changes(NodeId(index as u64), declared, &stored, &answers);
-                let is_blocked =
-                    self.members.iter().any(|it| it.is_down || it.is_older || it.declared.is_empty());
+                let is_blocked = self.members.iter().any(|it| it.is_down || it.declared.is_empty());
                 assert!(changes.is_empty() || !is_blocked, "seed {}: {changes:?}", self.seed);
                 let in_force = Some(self.members.iter().flat_map(|it| it.declared.items()).collect());
                 let steps = changes.into_iter().map(Step::from).collect();
