@@ -52,12 +52,10 @@ pub(crate) async fn describe(
     let open = ports.among(targets, probe).await;
     Some(BehindNat {
         local_ips,
-        named: others.iter().filter(|other| other.has_working_name()).map(|other| other.key).collect(),
-        fixed_ips: fixed.iter().map(|(_, addr)| addr.ip()).collect(),
         changing_ips,
         changes_port: !routed.is_empty()
             && !routed.iter().any(|addr| dialer.endpoint.listens_on(addr.port())),
-        contacts: Some(others.iter().flat_map(|other| other.contacts(&open)).collect()),
+        contacts: others.iter().flat_map(|other| other.contacts(&open)).collect(),
     })
 }
 
@@ -82,10 +80,6 @@ impl Other {
             fixed: fixed.iter().filter(|(owner, _)| *owner == key).map(|(_, addr)| *addr).collect(),
             announced: dialer.book().heard_of(peer.node_id)?.addresses,
         })
-    }
-
-    fn has_working_name(&self) -> bool {
-        self.named.iter().any(|addr| self.announced.contains(addr))
     }
 
     /// The addresses to probe. Those from the settings count even if they are not announced, because a node
@@ -115,23 +109,6 @@ impl Other {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_host_name_with_an_announced_address_counts_as_a_name() {
-        let private = SocketAddr::from(([192, 168, 1, 2], 4601));
-        let router = SocketAddr::from(([192, 0, 2, 2], 4601));
-        let mut other = Other {
-            key: PublicKey([2; 32]),
-            named: Vec::new(),
-            fixed: vec![private],
-            announced: vec![private],
-        };
-        assert!(!other.has_working_name());
-        other.named.push(router);
-        assert!(!other.has_working_name());
-        other.announced.push(router);
-        assert!(other.has_working_name());
-    }
 
     #[test]
     fn an_unannounced_name_and_an_unlisted_private_address_count_only_if_they_answer() {

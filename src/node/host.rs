@@ -83,7 +83,7 @@ impl Host for ProcessHost {
             old_secret: members.old_secret,
             tokens: self.access.token_fingerprints(),
             auto_tls: self.auto_tls,
-            client_cas: Some(self.tls.as_ref().map(Tls::client_ca_hashes).unwrap_or_default()),
+            client_cas: self.tls.as_ref().map(Tls::client_ca_hashes).unwrap_or_default(),
             nat: None,
         }
     }

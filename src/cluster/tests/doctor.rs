@@ -422,20 +422,15 @@ fn tokens_differ_only_if_none_works_on_all_members() {
 }
 
 #[test]
-fn client_cas_differ_unless_all_members_that_report_them_have_the_same() {
-    let cas = |cas: Vec<u16>| Setup {
-        client_cas: Some(cas.into_iter().map(u32::from).collect()),
-        ..Setup::default()
-    };
+fn client_cas_differ_unless_all_members_have_the_same() {
+    let cas =
+        |cas: Vec<u16>| Setup { client_cas: cas.into_iter().map(u32::from).collect(), ..Setup::default() };
     for lines in [["", "", ""], ["ab", "ba", "ab"]] {
         holding(lines, cas).expect(&[], &[]);
     }
     for lines in [["a", "a", ""], ["a", "a", "b"], ["a", "ab", "ab"]] {
         holding(lines, cas).expect(&[], &["client_ca_differs"]);
     }
-    let mut upgrading = holding(["a"; 3], cas);
-    upgrading.setups.insert(NodeId(3), Setup::default());
-    upgrading.expect(&[], &[]);
 }
 
 #[test]

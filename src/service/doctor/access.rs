@@ -128,8 +128,7 @@ fn tokens(members: &[Member<'_>]) -> Option<Finding> {
 }
 
 fn client_cas(members: &[Member<'_>]) -> Option<Finding> {
-    let groups =
-        grouped(members.iter().filter_map(|(node, it)| Some((it.client_cas.as_ref()?, node.named()))));
+    let groups = grouped(members.iter().map(|(node, it)| (&it.client_cas, node.named())));
     if groups.len() < 2 {
         return None;
     }

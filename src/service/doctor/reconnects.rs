@@ -72,17 +72,13 @@ impl Knowledge {
         let lasting = path.filter(|ip| ip.is_loopback() || of_to.local_ips.contains(ip));
         let is_neighbour =
             path.is_some_and(|ip| of_from.changing_ips.iter().any(|own| on_one_link(*own, ip)));
-        let contacts = || of_from.contacts.iter().flatten().filter(|it| Some(it.key) == to.member.public_key);
+        let contacts = || of_from.contacts.iter().filter(|it| Some(it.key) == to.member.public_key);
         // A private address leads nowhere from another site.
         let public = contacts().filter(|it| it.is_announced && !of_to.local_ips.contains(&it.addr.ip()));
-        let of_older_release = path.filter(|ip| {
-            let is_named = to.member.public_key.is_some_and(|key| of_from.named.contains(&key));
-            of_from.contacts.is_none() && (is_named || of_from.fixed_ips.contains(ip))
-        });
         Self {
             is_enough: is_neighbour || contacts().any(|it| it.is_open),
             has_lasting_path: lasting.is_some(),
-            ips: public.map(|it| it.addr.ip()).chain(lasting).chain(of_older_release).collect(),
+            ips: public.map(|it| it.addr.ip()).chain(lasting).collect(),
         }
     }
 }

@@ -21,10 +21,8 @@ pub struct Setup {
     pub tokens: Vec<u16>,
     /// Whether the member's CA is derived from its cluster secret.
     pub auto_tls: bool,
-    /// A hash of each CA in the member's `client_ca`. It is empty without that setting, and absent before
-    /// release 0.2.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub client_cas: Option<BTreeSet<u32>>,
+    /// A hash of each CA in the member's `client_ca`. It is empty without that setting.
+    pub client_cas: BTreeSet<u32>,
     /// Present if the member is behind NAT or on a home's IPv6 prefix, unless `initial_cluster` gives it a
     /// name for every member.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,17 +35,12 @@ pub struct Setup {
 pub struct BehindNat {
     /// The addresses of the member's own interfaces that outlast a reconnect of its router.
     pub local_ips: Vec<IpAddr>,
-    /// The nodes for which the member's setting `peers` has a host name that gives their present address. It
-    /// serves members that know no `contacts`.
-    pub named: Vec<PublicKey>,
-    /// The IP addresses in that setting, which the operator thereby calls fixed. They serve the same members.
-    pub fixed_ips: Vec<IpAddr>,
     /// The member's IPv6 addresses whose prefix can change.
     pub changing_ips: Vec<IpAddr>,
     /// Whether the others see the member's packets arrive only from other ports than its own.
     pub changes_port: bool,
-    /// The addresses at which the member can find the others. Releases before 0.1.9 send none.
-    pub contacts: Option<Vec<Contact>>,
+    /// The addresses at which the member can find the others.
+    pub contacts: Vec<Contact>,
 }
 
 /// An address at which a node answers a probe, or one that it announces and that the setting `peers` gives

@@ -59,8 +59,7 @@ fn homes(learners: u8, line: Line, entries: [Entry; 2]) -> Cluster {
             local_ips: vec![ip(PRIVATE[usize::from(own)])],
             changing_ips: Vec::from_iter((line == Line::DsLite).then(|| ip(MACHINES_V6[usize::from(own)]))),
             changes_port: line != Line::Ordinary,
-            contacts: Some(Vec::from_iter(contact)),
-            ..BehindNat::default()
+            contacts: Vec::from_iter(contact),
         };
         cluster.setups.insert(NodeId(u64::from(own) + 2), Setup { nat: Some(nat), ..Setup::default() });
     }
@@ -156,11 +155,11 @@ fn three_homes_without_a_relay_need_all_names() {
         is_announced: true,
         is_open: false,
     };
-    let named = BehindNat { contacts: Some((1..=3).map(contact).collect()), ..BehindNat::default() };
+    let named = BehindNat { contacts: (1..=3).map(contact).collect(), ..BehindNat::default() };
     cluster.setups =
         (1..=3).map(|id| (NodeId(id), Setup { nat: Some(named.clone()), ..Setup::default() })).collect();
     cluster.expect(&[], &[]);
-    nat(&mut cluster, 1).contacts = Some(vec![contact(2)]);
+    nat(&mut cluster, 1).contacts = vec![contact(2)];
     cluster.expect(&[], &FRAGILE);
 }
 
@@ -185,19 +184,6 @@ fn a_fixed_address_behind_a_closed_router_needs_the_others_name() {
         fixed.local_ips = std::mem::take(&mut fixed.changing_ips);
         cluster.expect(&[], codes);
     }
-}
-
-#[test]
-fn members_of_older_releases_are_judged_by_their_names() {
-    let mut cluster = unnamed(0, Line::Ordinary);
-    let older = |other: u8| {
-        let json = serde_json::json!({"local_ips": [], "named": [PublicKey([other; 32])], "fixed_ips": []});
-        serde_json::from_value(json).unwrap()
-    };
-    *nat(&mut cluster, 2) = older(3);
-    cluster.expect(&[], &FRAGILE);
-    *nat(&mut cluster, 3) = older(2);
-    cluster.expect(&[], &[]);
 }
 
 #[test]
