@@ -85,7 +85,7 @@ impl Hashes {
     /// clears that flag. If so, that member is running a comparison, which makes this node's own unnecessary.
     ///
     /// After a sign of a difference, this node relies on no other's comparison. That member may be the wrong
-    /// one, and ask for revisions that only it has. Or it may run a release that derives no proof.
+    /// one, and ask for revisions that only it has.
     pub(crate) fn take_is_covered(&self) -> bool {
         self.is_covered.swap(false, Ordering::Relaxed) && !self.has_doubt.load(Ordering::Relaxed)
     }

@@ -46,7 +46,6 @@ pub struct Hashed {
     /// The log index that the member had applied when it finished hashing.
     pub(crate) index: u64,
     /// Whether an earlier comparison has proved the member's state wrong.
-    #[serde(default)]
     pub(crate) is_outvoted: bool,
 }
 

@@ -24,8 +24,7 @@ pub struct Outcome {
     /// The pairs of members whose hashes differ for at least one chunk of keys. Each pair is stored in both
     /// orders.
     pub(crate) differing: BTreeSet<(NodeId, NodeId)>,
-    /// The members that were proved wrong, and must heal. Releases before 0.2.0 neither send nor obey it.
-    #[serde(default)]
+    /// The members that were proved wrong, and must heal.
     pub(crate) outvoted: BTreeSet<NodeId>,
 }
 
@@ -73,7 +72,7 @@ impl Differences {
         let mut findings = Vec::new();
         for id in &odd {
             let message = format!("node {} holds other keys or values than the majority", named(*id));
-            let action = "it stops serving and heals by itself, and `aspen status` on it says what it waits for. If it still serves, upgrade it. Then take a new backup, check the machine's memory, and keep its `set-aside` directory for a bug report";
+            let action = "it stops serving and heals by itself, and `aspen status` on it says what it waits for. Then take a new backup, check the machine's memory, and keep its `set-aside` directory for a bug report";
             findings.push(finding(message, action));
         }
         let undecided: Vec<String> =
@@ -83,7 +82,7 @@ impl Differences {
                 "nodes {} hold different keys or values, and no majority shows which is right",
                 undecided.join(", ")
             );
-            let action = "erase nothing yet. Take a backup from each of them, and start or upgrade the other members so that the next scrub compares them too";
+            let action = "erase nothing yet. Take a backup from each of them, and start the other members so that the next scrub compares them too";
             findings.push(finding(message, action));
         }
         findings
@@ -125,13 +124,5 @@ mod tests {
     fn no_member_is_called_wrong_without_a_proof() {
         assert_eq!(compare(&mut Differences::default(), &[7, 8], &[]), ["nodes 1, 2"]);
         assert_eq!(compare(&mut Differences::default(), &[7, 7, 8], &[]), ["nodes 1, 2, 3"]);
-    }
-
-    #[test]
-    fn messages_of_earlier_releases_accuse_no_member() {
-        let outcome: Outcome =
-            serde_json::from_str(r#"{"compared":[1,2],"differing":[[1,2],[2,1]]}"#).unwrap();
-        let hashed: Hashed = serde_json::from_str(r#"{"digest":null,"index":7}"#).unwrap();
-        assert!(outcome.outvoted.is_empty() && !hashed.is_outvoted);
     }
 }
