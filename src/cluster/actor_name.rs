@@ -20,13 +20,11 @@ impl ActorName {
         Self(format!("control-{node_id}-{boot:016x}"))
     }
 
-    /// Whether `name` has the form of [`Self::new`], or the form `control-ID` that releases 0.1.8 and 0.1.9
-    /// use.
+    /// Whether `name` has the form of [`Self::new`].
     pub(crate) fn is_of_a_node(name: &str) -> bool {
-        let Some(rest) = name.strip_prefix("control-") else { return false };
-        let is_boot = |boot: &str| boot.len() == 16 && u64::from_str_radix(boot, 16).is_ok();
-        let id = rest.split_once('-').filter(|(_, boot)| is_boot(boot)).map_or(rest, |(id, _)| id);
-        id.parse::<u64>().is_ok()
+        name.strip_prefix("control-").and_then(|rest| rest.split_once('-')).is_some_and(|(id, boot)| {
+            id.parse::<u64>().is_ok() && boot.len() == 16 && u64::from_str_radix(boot, 16).is_ok()
+        })
     }
 
     /// Appends this name to the name of a node server.
@@ -46,9 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_that_release_0_1_9_states_is_read_and_passes_the_filter() {
-        let name = ActorName::stated_in("node-2-00000000000000a5/control-2@node-2-00000000000000a5").unwrap();
-        assert_eq!(name.to_string(), "control-2");
+    fn only_a_name_with_an_id_and_a_boot_passes_the_filter() {
+        let name = ActorName::stated_in("node-2/control-2-00000000000000a5@node-2").unwrap();
+        assert_eq!(name, ActorName::new(NodeId(2), 0xa5));
         assert!(ActorName::is_of_a_node(&name.to_string()));
+        for other in ["control-2", "control-2-a5", "control-room-00000000000000a5"] {
+            assert!(!ActorName::is_of_a_node(other), "{other}");
+        }
     }
 }

@@ -66,7 +66,7 @@ pub fn agent_seeds() -> Seeds {
         ("hashed", of(b'd', Some(Hashed::default()))),
         ("chain", br#"b{"arrived_ms":2,"restorable_ms":1}"#.to_vec()),
         ("delta", br#"r[{"id":1,"text":"a,bc"},[[1,1,"d"]]]"#.to_vec()),
-        ("announcement", b"n\x1a\x11\x0a\x0f\x0a\x0d\x08\x01\x12\x09control-1".to_vec()),
+        ("announcement", b"n\x1a\x22\x0a\x20\x0a\x1e\x08\x01\x12\x1acontrol-1-00000000000000a5".to_vec()),
         ("refusal", of(b'l', LeaderAnswer::Err(ClusterError::ChangeInProgress))),
     ]
 }
