@@ -37,9 +37,7 @@ pub(super) async fn run(
     let Caller { kind, name, rights, tunnel_rights, .. } = client.caller().await?;
     row(terminal, "cluster", &client.cluster_id().map_or("none".to_owned(), |id| id.to_string()))?;
     row(terminal, "caller", &name.map_or_else(|| kind.replace('_', " "), |name| format!("{kind} {name}")))?;
-    // A node of release 0.1.8 does not report the permissions.
-    let unknown = || "unknown, because the node runs an older release".to_owned();
-    row(terminal, "permissions", &rights.map_or_else(unknown, |rights| rights.to_string()))?;
+    row(terminal, "permissions", &rights.to_string())?;
     if let Some(rights) = tunnel_rights {
         row(terminal, "tunnel's limit", &rights.to_string())?;
     }

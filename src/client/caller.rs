@@ -15,8 +15,8 @@ pub struct Caller {
     pub kind: String,
     /// The name of the client or the user.
     pub name: Option<String>,
-    /// The caller's permissions. Nodes before release 0.1.9 do not report them.
-    pub rights: Option<RightsForm>,
+    /// The caller's permissions.
+    pub rights: RightsForm,
     /// The permissions of the tunnel that has carried a token. They limit the caller too.
     pub tunnel_rights: Option<RightsForm>,
 }

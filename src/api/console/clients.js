@@ -55,9 +55,7 @@ function typedRights({ prefix, readPrefix, role }) {
     if (text === null) throw new Error("A client's prefix must be UTF-8. Use a role to grant access to a binary prefix.");
     return text ? [text] : [];
   }
-  // An older member refuses the field, also if it is empty.
-  const readable = readPrefix && { read_prefixes: prefixes(readPrefix) };
-  return { prefixes: prefixes(prefix), roles: role ? [role] : [], ...readable };
+  return { prefixes: prefixes(prefix), read_prefixes: prefixes(readPrefix), roles: role ? [role] : [] };
 }
 
 function credential({ public_key, ticket_expires_at_ms: expiry }) {
