@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //!
-//! - Both directions are filtered, because a peer of release 0.1.8 filters nothing.
+//! - Both directions are filtered, so the safety of the host's actors does not depend on the peer.
 //! - All other frames pass unchanged and in order, including those that cannot be decoded.
 
 use std::collections::HashSet;

@@ -21,8 +21,7 @@ const FILE_NAME: &str = "secret-fingerprint";
 pub(crate) fn remember(dir: &Path, secrets: &ClusterSecrets) {
     let create =
         || File::options().write(true).create(true).truncate(true).mode(0o600).open(dir.join(FILE_NAME));
-    // A directory that is wiped under a running node must stay empty. Releases up to 0.1.7 would take it for
-    // another program's if it had only this file.
+    // A directory that is wiped under a running node must stay empty.
     if let [only] = secrets.checks()[..]
         && stored(dir) != Some(only)
         && dir.join(METADATA_FILE).exists()

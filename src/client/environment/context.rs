@@ -19,7 +19,6 @@
 //!   no scheme for plain HTTP, so such an address keeps that meaning unless there is a CA.
 //! - A context is parsed only when it is used, so a field of a later release spoils only its own context.
 //!   Such a field survives a rewrite.
-//! - Release 0.1.8 refuses the whole file if it has an unknown field. So an unset field is never written.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -29,7 +29,7 @@ fn members_count(group: &str) -> usize {
     pg::get_members(&group.to_owned()).len()
 }
 
-/// Starts the library's own server, which filters nothing, as in release 0.1.8, and gives it `stream`.
+/// Starts the library's own server, which filters nothing, and gives it `stream`.
 async fn plain_server(name: &str, stream: DuplexStream, side: Side) -> ActorRef<NodeServerMessage> {
     let server = NodeServer::new(0, "aspen".to_owned(), name.to_owned(), name.to_owned(), None, None);
     let (server, _) =

@@ -21,7 +21,8 @@ pub struct ChainReport {
     pub(crate) arrived_ms: u64,
     /// The time up to which the chain is restorable, in milliseconds since 1970.
     pub restorable_ms: u64,
-    /// The member that received the report from the writer. Releases before 0.2.0 leave it out.
+    /// The member that received the report from the writer. It is absent from a report that a release before
+    /// 0.2.0 has received, which members still pass on after their upgrades.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) node_id: Option<NodeId>,
 }

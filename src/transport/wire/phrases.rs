@@ -53,7 +53,7 @@ pub(crate) fn names_conflict(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// The texts are copied from the sources of release 0.1.8.
+    /// The texts are copied from the sources of release 0.2.0.
     #[test]
     fn phrases_are_those_that_released_peers_send() {
         assert_eq!(UNKNOWN_KEY_REASON, "the key is neither a member's nor a declared peer's");
