@@ -7,12 +7,13 @@
 //! and times of revisions. From release 0.1.4 on, each also has an export, its backups are compressed, and
 //! its log has a lineage. Releases 0.1.5 to 0.1.7 have the same formats, but openraft 0.10.2 and redb 5
 //! wrote them. Release 0.1.8 adds authors, two clients, and a file of contexts, and 0.1.9 has the same. The
-//! samples of 0.2.0 hold that too, at cluster version 7.
+//! samples of 0.2.0 hold that too, at cluster version 7, and a third data directory has declared users.
 
 mod authors;
 mod backup;
 mod chain;
 mod contexts;
+mod declared;
 mod export;
 mod upgrade;
 
