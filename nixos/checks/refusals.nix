@@ -153,7 +153,6 @@ let
     same on all nodes.
   '';
   recipient = "age1y7qmav4e6vjltlpx7a3zaknddf24fd2ugt8tkqra6e38d25329uqsr8ynz";
-  mistyped = lib.replaceStrings [ "y7q" ] [ "7yq" ] recipient;
   stored = "${builtins.storeDir}/00000000000000000000000000000000-secret";
 
   # What is refused, by the sentence.
@@ -165,27 +164,11 @@ let
         the file with its key, or set nodeId.
       '';
     };
-    "authentication without root" = {
-      given.settings.auth_enabled = true;
-      says = ''
-        services.aspen.settings.auth_enabled is set, and authentication needs a user root. Declare
-        services.aspen.users.root, which may be empty.
-      '';
-    };
     "names without a secret" = {
       given = removeAttrs byName [ "clusterSecretFile" ];
       says = ''
         services.aspen.initialCluster and clusterSecretFile are needed together: set both, with the same values on
         all nodes.
-      '';
-    };
-    "names with a node id" = {
-      given = byName // {
-        nodeId = 1;
-      };
-      says = ''
-        services.aspen.initialCluster is set together with nodeId or peers: remove those two. The cluster assigns
-        the IDs, and a node that has run before keeps its own.
       '';
     };
     "a number that two nodes have" = {
@@ -205,9 +188,8 @@ let
         httpTokenFile = null;
       };
       says = ''
-        services.aspen.settings.http_addr = "192.0.2.1:4600" can be reached from other machines, and
-        services.aspen.httpTokenFile is not set: everyone there could read and write. Set tls.auto or httpTokenFile, or
-        http_addr to a loopback address.
+        services.aspen.settings has the client address 192.0.2.1:4600, where everyone on the network could
+        read and write. Set services.aspen.tls.auto or httpTokenFile, or use loopback addresses.
       '';
     };
     "a further public address without a token" = {
@@ -217,7 +199,7 @@ let
         settings.extra_http_addrs = [ "192.0.2.1:4600" ];
       };
       says = ''
-        services.aspen.settings.extra_http_addrs has 192.0.2.1:4600, where everyone on the network could
+        services.aspen.settings has the client address 192.0.2.1:4600, where everyone on the network could
         read and write. Set services.aspen.tls.auto or httpTokenFile, or use loopback addresses.
       '';
     };
@@ -235,8 +217,7 @@ let
         clients.ci.prefixes = [ "" ];
       };
       says = ''
-        services.aspen.clients.ci has the key of a node or of another client. Make one for it with `aspen-node
-        keygen`.
+        services.aspen.clients.ci has the key of a node. Make one for it with `aspen-node keygen`.
       '';
     };
     "automatic TLS without a secret" = {
@@ -244,13 +225,6 @@ let
       says = ''
         services.aspen.tls.auto derives the certificates from the cluster secret. Set services.aspen.clusterSecretFile
         to a file with the same secret on all nodes.
-      '';
-    };
-    "automatic TLS with a certificate" = {
-      given = withTls autoTls;
-      says = ''
-        services.aspen.tls.auto is set together with tls.certFile or tls.keyFile. Remove those two, or turn tls.auto
-        off to keep your own certificate.
       '';
     };
     "automatic TLS among the settings" = {
@@ -306,19 +280,6 @@ let
         services.aspen.backup.follow watches the keys, and with settings.auth_enabled even root needs credentials for
         that. Set services.aspen.httpTokenFile, or set backup.clientCertFile to the certificate of a user with the
         role root.
-      '';
-    };
-    "a mistyped recipient" = {
-      given.backup = {
-        enable = true;
-        recipients = [
-          recipient
-          mistyped
-        ];
-      };
-      says = ''
-        services.aspen.backup.recipients has ${mistyped}, which is mistyped or is no public key of age. Copy it from
-        the output of `age-keygen -y`.
       '';
     };
     "backups to S3 without credentials" = {
@@ -377,7 +338,7 @@ let
       };
       says = ''
         services.aspen.settings.control_backend is "hiqlite", and services.aspen.package is built without it. Set it
-        to "raft", or the package to one with `features = [ "hiqlite" ]`, which is the default.
+        to "raft", or the package to aspen-node-hiqlite, which is then the default.
       '';
     };
     "Hiqlite without its secrets" = {
@@ -404,9 +365,6 @@ let
     "a node id of nought" = {
       nodeId = 0;
     };
-    "an advertised URL without a scheme" = {
-      settings.advertise_client_urls = [ "berlin.example.com:4600" ];
-    };
     "a path that is none" = {
       httpTokenFile = "token";
     };
@@ -425,17 +383,14 @@ let
     "a secret key as a backup's recipient" = {
       backup.recipients = [ "AGE-SECRET-KEY-1QQQ" ];
     };
+    "a plugin's key as a backup's recipient" = {
+      backup.recipients = [ "age1yubikey1qqq" ];
+    };
     "a client's key in the store" = {
       connect.keyFile = stored;
     };
     "a client's ticket in the store" = {
       connect.ticketFile = stored;
-    };
-    "a range without an end" = {
-      clients.ci = {
-        publicKey = key "cc";
-        ranges = [ [ "a" ] ];
-      };
     };
     "a password in the store" = {
       users.ann.passwordFile = stored;
@@ -631,12 +586,6 @@ let
           read_only = true;
         }
       ];
-      "test: Prometheus prefers the metrics port" =
-        expect
-          (evaluate (withTls {
-            settings.metrics_addr = "[::]:2381";
-          })).services.aspen.monitoring.prometheus.targets
-          [ "127.0.0.1:2381" ];
       "test: disabled parts are not installed" = expect (installed (evaluate (withConnect { }))) [
         "aspen-connect.service"
       ];

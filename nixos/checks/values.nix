@@ -26,6 +26,20 @@ let
     publicKey = key "aa";
   };
 
+  freeForm = {
+    advertise_client_urls = [ "https://berlin.example.com:4600" ];
+    allowed_hosts = [ "aspen.internal" ];
+    cluster_version_max = 3;
+    kv.history_revisions = 100000;
+    leader_priority = 2;
+    learner = true;
+    log_filter = "info,aspen_transport=debug";
+    network_profile = "wan";
+    raft.snapshot_every_entries = 10000;
+    storage_options.cache_bytes = "64MiB";
+    storage_options.disk_reserve_bytes = 1073741824;
+  };
+
   expect = expr: expected: { inherit expr expected; };
   failures = lib.runTests {
     "test: a path literal as the backup directory" =
@@ -41,14 +55,14 @@ let
     }) (written { });
     "test: a node with an ID listens for peers" = expect (written { }).iroh_addr "0.0.0.0:4601";
     "test: no users are written" = expect (written { } ? users || written { } ? roles) false;
-    "test: defaults can be read" = expect (options { }).settings.network_profile "lan";
-    "test: defaults do not override the environment" = expect (written { } ? network_profile) false;
-    "test: other values are written" =
-      expect (written { settings.network_profile = "wan"; }).network_profile
-        "wan";
+    "test: defaults can be read" = expect (options { }).settings.bootstrap "auto";
+    "test: defaults do not override the environment" = expect (written { } ? bootstrap) false;
+    "test: free-form settings are written as they are" = expect (written { settings = freeForm; }) (
+      written { } // freeForm
+    );
     "test: undeclared keys join declared ones" =
-      expect (written { settings.raft.heartbeat_interval_ms = 50; }).raft
-        { heartbeat_interval_ms = 50; };
+      expect (written { settings.hiqlite.tls = "off"; }).hiqlite
+        { tls = "off"; };
     "test: peers bootstrap together" = expect (written { inherit peers; }).bootstrap "static";
     "test: a module's default for bootstrap wins" =
       expect

@@ -8,21 +8,11 @@
 }:
 let
   inherit (lib) types;
+  inherit (import ./option.nix { inherit lib; }) flag optional secretFile;
 
   cfg = config.services.aspen;
   inherit (cfg.backup) follow recipients s3;
   address = import ./address.nix { inherit lib; };
-
-  age = import ./age.nix { inherit lib; };
-  mistyped = lib.filter (recipient: !age.isRecipient recipient) recipients;
-
-  optional =
-    type: example: description:
-    lib.mkOption {
-      type = types.nullOr type;
-      default = null;
-      inherit example description;
-    };
 
   hasToken = cfg.tls.auto || cfg.httpTokenFile != null;
   # A certificate alone makes no administrator. The token does, as do a user's roles, and being root on loopback.
@@ -38,7 +28,7 @@ let
   isKeepSet = options.services.aspen.backup.keep.highestPrio < (lib.mkOptionDefault null).priority;
 
   # With tls.auto, `aspen` finds the node in the settings, and derives the CA and the token from the secret.
-  ownUrl = if cfg.tls.auto then null else address.ownUrl cfg.settings.http_addr;
+  ownUrl = if cfg.tls.auto then null else "http://${address.fromSameMachine cfg.settings.http_addr}";
 
   service = {
     path = [ cfg.package ];
@@ -102,18 +92,14 @@ in
     caFile = optional types.path "/etc/aspen/ca.pem" ''
       PEM file with the CA of the node's certificate, if the system does not trust it.
     '';
-    clientCertFile = optional types.externalPath "/run/secrets/aspen-backup.pem" ''
+    clientCertFile = secretFile "/run/secrets/aspen-backup.pem" ''
       PEM file with a client certificate and its private key. Needed with {option}`tls.clientCaFile`.
     '';
-    clientKeyFile = optional types.externalPath "/run/secrets/aspen-backup-key.pem" ''
+    clientKeyFile = secretFile "/run/secrets/aspen-backup-key.pem" ''
       PEM file with the private key, if {option}`backup.clientCertFile` has only the certificate.
     '';
 
-    follow = lib.mkOption {
-      type = types.bool;
-      default = false;
-      description = "Whether backups are continuous, in chains, instead of following {option}`backup.schedule`.";
-    };
+    follow = flag "Whether backups are continuous, in chains, instead of following {option}`backup.schedule`.";
 
     fullEveryHours = lib.mkOption {
       type = types.ints.between 1 168;
@@ -122,7 +108,8 @@ in
     };
 
     recipients = lib.mkOption {
-      type = types.listOf (types.strMatching "age1[a-z0-9]+");
+      # The type keeps a secret key out of the Nix store, and refuses the keys of age's plugins.
+      type = types.listOf (types.strMatching "age1(pq1)?[a-z02-9]+");
       default = [ ];
       description = "The age public keys that backups are encrypted to. Without any, they are not encrypted.";
     };
@@ -137,29 +124,18 @@ in
       region = optional types.str "eu-central-1" ''
         The bucket's region, if the store has regions.
       '';
-      credentialsFile = optional types.externalPath "/run/secrets/aspen-s3" ''
+      credentialsFile = secretFile "/run/secrets/aspen-s3" ''
         File that sets `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, each on a line as `NAME=VALUE`.
       '';
       caFile = optional types.path "/etc/aspen/s3-ca.pem" ''
         PEM file with the CA of the store's certificate, if the system does not trust it.
       '';
-      virtualHost = lib.mkOption {
-        type = types.bool;
-        default = false;
-        description = "Whether the bucket goes into the endpoint's host name instead of its path.";
-      };
+      virtualHost = flag "Whether the bucket goes into the endpoint's host name instead of its path.";
     };
   };
 
   config = lib.mkIf (cfg.enable && cfg.backup.enable) {
     assertions = [
-      {
-        assertion = mistyped == [ ];
-        message = ''
-          services.aspen.backup.recipients has ${toString mistyped}, which is mistyped or is no public key of age. Copy
-          it from the output of `age-keygen -y`.
-        '';
-      }
       {
         assertion = cfg.tls.certFile != null -> cfg.backup.url != null;
         message = ''
@@ -205,9 +181,13 @@ in
       }
     ];
 
-    system.checks = lib.optional (!follow) (
-      pkgs.buildPackages.callPackage ./schedule.nix { inherit (cfg.backup) schedule; }
-    );
+    system.checks =
+      lib.optional (!follow) (
+        pkgs.buildPackages.callPackage ./schedule.nix { inherit (cfg.backup) schedule; }
+      )
+      ++ map (
+        recipient: pkgs.buildPackages.callPackage ./recipient.nix { inherit recipient; }
+      ) recipients;
 
     systemd.services.aspen-backup = service;
 

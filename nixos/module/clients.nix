@@ -2,41 +2,25 @@
 { config, lib, ... }:
 let
   inherit (lib) mkOption types;
+  inherit (import ./option.nix { inherit lib; }) flag list publicKey;
 
   cfg = config.services.aspen;
 
-  range = types.addCheck (types.listOf types.str) (keys: lib.length keys == 2) // {
-    description = "list of two strings";
-  };
-
-  grants =
-    type: example: description:
-    mkOption {
-      type = types.listOf type;
-      default = [ ];
-      inherit example description;
-    };
-
   client.options = {
-    publicKey = mkOption {
-      type = types.strMatching "[0-9a-fA-F]{64}" // {
-        description = "64 hexadecimal digits";
-      };
-      apply = lib.toLower;
-      example = "ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c";
-      description = "The client's public key, as `aspen-node keygen` prints it.";
-    };
-    roles = grants types.str [ "metrics" ] ''
+    publicKey = publicKey "ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c" ''
+      The client's public key, as `aspen-node keygen` prints it.
+    '';
+    roles = list types.str [ "metrics" ] ''
       Roles of `aspen role` that the client has. `root` may also administer the cluster.
     '';
-    prefixes = grants types.str [ "builds/" ] ''
+    prefixes = list types.str [ "builds/" ] ''
       Prefixes of the keys that the client may use. The empty one grants all keys.
     '';
-    readPrefixes = grants types.str [ "services/" ] ''
+    readPrefixes = list types.str [ "services/" ] ''
       Prefixes of the keys that the client may only read and watch.
     '';
     ranges =
-      grants range
+      list (types.listOf types.str)
         [
           [
             "a"
@@ -44,17 +28,12 @@ let
           ]
         ]
         ''
-          Key ranges that the client may use. Each includes its first key and ends before its second.
+          Key ranges that the client may use, as pairs. Each includes its first key and ends before its second.
         '';
-    readOnly = mkOption {
-      type = types.bool;
-      default = false;
-      example = true;
-      description = "Whether the client may only read and watch.";
-    };
+    readOnly = flag "Whether the client may only read and watch.";
   };
 
-  allKeys = lib.catAttrs "publicKey" (lib.attrValues cfg.clients ++ lib.attrValues cfg.peers);
+  nodeKeys = lib.catAttrs "publicKey" (lib.attrValues cfg.peers);
 in
 {
   options.services.aspen.clients = mkOption {
@@ -67,34 +46,17 @@ in
   };
 
   config = lib.mkIf (cfg.enable && cfg.clients != { }) {
-    assertions = lib.concatLists (
-      lib.mapAttrsToList (name: client: [
-        {
-          assertion = lib.count (key: key == client.publicKey) allKeys == 1;
-          message = ''
-            services.aspen.clients.${name} has the key of a node or of another client. Make one for it with
-            `aspen-node keygen`.
-          '';
-        }
-        {
-          assertion = client.roles ++ client.prefixes ++ client.readPrefixes ++ client.ranges != [ ];
-          message = ''
-            services.aspen.clients.${name} has no roles, prefixes or ranges. `prefixes = [ "" ]` grants all keys.
-          '';
-        }
-      ]) cfg.clients
-    );
+    assertions = lib.mapAttrsToList (name: client: {
+      assertion = !lib.elem client.publicKey nodeKeys;
+      message = "services.aspen.clients.${name} has the key of a node. Make one for it with `aspen-node keygen`.";
+    }) cfg.clients;
 
-    services.aspen.settings.client_keys = lib.mapAttrsToList (
-      name: client:
-      {
-        inherit name;
-        inherit (client) roles prefixes ranges;
-        public_key = client.publicKey;
-        read_only = client.readOnly;
-      }
-      # The previous release refuses this key, and may run from the same settings after a downgrade.
-      // lib.optionalAttrs (client.readPrefixes != [ ]) { read_prefixes = client.readPrefixes; }
-    ) cfg.clients;
+    services.aspen.settings.client_keys = lib.mapAttrsToList (name: client: {
+      inherit name;
+      inherit (client) roles prefixes ranges;
+      public_key = client.publicKey;
+      read_prefixes = client.readPrefixes;
+      read_only = client.readOnly;
+    }) cfg.clients;
   };
 }

@@ -1,7 +1,7 @@
 # services.aspen.connect: the client port of a cluster on a machine that need not run a node.
 { config, lib, ... }:
 let
-  inherit (lib) mkOption types;
+  inherit (import ./option.nix { inherit lib; }) flag secretFile;
 
   inherit (config.services) aspen;
   cfg = aspen.connect;
@@ -12,41 +12,27 @@ in
   options.services.aspen.connect = {
     enable = lib.mkEnableOption "`aspen connect`, which opens a cluster's client port on this machine and needs no node here";
 
-    ticketFile = mkOption {
-      type = types.nullOr types.externalPath;
-      default = null;
-      example = "/run/secrets/aspen-client-ticket";
-      description = ''
-        File with the ticket of `aspen client add`. With an admitted {option}`keyFile` it may hold the ticket of
-        any node (`aspen ticket`) instead. The file is needed on every start, and only root has to read it.
-      '';
-    };
+    ticketFile = secretFile "/run/secrets/aspen-client-ticket" ''
+      File with the ticket of `aspen client add`. With an admitted {option}`keyFile` it may hold the ticket of
+      any node (`aspen ticket`) instead. The file is needed on every start, and only root has to read it.
+    '';
 
-    keyFile = mkOption {
-      type = types.nullOr types.externalPath;
-      default = null;
-      example = "/run/secrets/aspen-client-key";
-      description = ''
-        File with the client's secret key, as `aspen-node keygen` writes it. Only root has to read it. Without
-        one the client makes a key in {file}`/var/lib/aspen-connect`.
-      '';
-    };
+    keyFile = secretFile "/run/secrets/aspen-client-key" ''
+      File with the client's secret key, as `aspen-node keygen` writes it. Only root has to read it. Without
+      one the client makes a key in {file}`/var/lib/aspen-connect`.
+    '';
 
-    listen = mkOption {
+    listen = lib.mkOption {
       inherit (address) type;
       default = "127.0.0.1:4600";
       example = "127.0.0.1:2379";
       description = "Loopback address to open.";
     };
 
-    openToLocalUsers = mkOption {
-      type = types.bool;
-      default = false;
-      description = ''
-        Whether every user of the machine may use the port, with the client's permissions. Otherwise only root may, and the
-        connections of other users are closed.
-      '';
-    };
+    openToLocalUsers = flag ''
+      Whether every user of the machine may use the port, with the client's permissions. Otherwise only root may, and the
+      connections of other users are closed.
+    '';
   };
 
   config = lib.mkIf cfg.enable {
@@ -69,7 +55,7 @@ in
         assertion =
           aspen.enable
           ->
-            address.ownUrl cfg.listen != address.ownUrl aspen.settings.http_addr
+            address.fromSameMachine cfg.listen != address.fromSameMachine aspen.settings.http_addr
             && aspen.settings.http_addr != "[::]:${toString (address.port cfg.listen)}";
         message = ''
           services.aspen.connect.listen = "${cfg.listen}" is taken by this machine's node. Choose another port.

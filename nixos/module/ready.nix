@@ -1,20 +1,17 @@
 # services.aspen.ready: a unit that is active once the node serves, and fails a switch otherwise.
 { config, lib, ... }:
 let
+  inherit (import ./option.nix { inherit lib; }) flag;
+
   cfg = config.services.aspen;
 in
 {
   options.services.aspen.ready = {
-    enable = lib.mkOption {
-      type = lib.types.bool;
-      default = false;
-      example = true;
-      description = ''
-        Whether to run `aspen-ready.service`, which is active once this node serves and votes. It runs again whenever
-        the node restarts or a switch changes it, and its failure fails the switch. A new cluster is ready only once all
-        its machines are up, so deploy those together, or enable this afterwards.
-      '';
-    };
+    enable = flag ''
+      Whether to run `aspen-ready.service`, which is active once this node serves and votes. It runs again whenever
+      the node restarts or a switch changes it, and its failure fails the switch. A new cluster is ready only once all
+      its machines are up, so deploy those together, or enable this afterwards.
+    '';
 
     timeout = lib.mkOption {
       type = lib.types.ints.positive;

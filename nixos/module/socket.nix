@@ -2,6 +2,7 @@
 { config, lib, ... }:
 let
   inherit (lib) mkOption types;
+  inherit (import ./option.nix { inherit lib; }) optional;
 
   cfg = config.services.aspen;
   inherit (cfg.socket) group;
@@ -10,15 +11,10 @@ in
   options.services.aspen.socket = {
     enable = lib.mkEnableOption "the Unix socket {file}`/run/aspen/client.sock`, whose users need no token or certificate to use keys";
 
-    group = mkOption {
-      type = types.nullOr types.nonEmptyStr;
-      default = null;
-      example = "aspen-clients";
-      description = ''
-        The group whose members may use the socket, in addition to root. It is created if it is missing, and the node runs
-        with it.
-      '';
-    };
+    group = optional types.nonEmptyStr "aspen-clients" ''
+      The group whose members may use the socket, in addition to root. It is created if it is missing, and the node runs
+      with it.
+    '';
 
     mode = mkOption {
       type = types.strMatching "0[67][0-7][0-7]";

@@ -4,17 +4,11 @@
 { config, lib, ... }:
 let
   inherit (lib) types;
+  inherit (import ./option.nix { inherit lib; }) flag optional secretFile;
 
   cfg = config.services.aspen;
   inherit (cfg) tls;
 
-  optional =
-    type: example: description:
-    lib.mkOption {
-      type = types.nullOr type;
-      default = null;
-      inherit example description;
-    };
   ifSet = file: lib.mkIf (file != null) "${file}";
 
   files = {
@@ -31,22 +25,17 @@ in
 {
   options.services.aspen = {
     tls = {
-      auto = lib.mkOption {
-        type = types.bool;
-        default = false;
-        example = true;
-        description = ''
-          Whether the node derives a CA and its token from {option}`clusterSecretFile`, and issues and renews its own
-          certificate. The client port then takes TLS only, and listens on all IPv4 addresses unless you set
-          `settings.http_addr`. Programs on this machine find the CA's certificate in {file}`/var/lib/aspen-ca/ca.pem`,
-          which follows a changed secret. Start them after `aspen.service`.
-        '';
-      };
+      auto = flag ''
+        Whether the node derives a CA and its token from {option}`clusterSecretFile`, and issues and renews its own
+        certificate. The client port then takes TLS only, and listens on all IPv4 addresses unless you set
+        `settings.http_addr`. Programs on this machine find the CA's certificate in {file}`/var/lib/aspen-ca/ca.pem`,
+        which follows a changed secret. Start them after `aspen.service`.
+      '';
       certFile = optional types.path "/var/lib/acme/berlin.example.com/fullchain.pem" ''
         PEM file with the node's certificate and any intermediate ones. With it the client port takes TLS only.
         The node sees renewed files within a second.
       '';
-      keyFile = optional types.externalPath "/var/lib/acme/berlin.example.com/key.pem" ''
+      keyFile = secretFile "/var/lib/acme/berlin.example.com/key.pem" ''
         PEM file with the certificate's private key. {option}`tls.group` must be able to read it.
       '';
       clientCaFile = optional types.path "/etc/aspen/clients.pem" ''
@@ -66,13 +55,6 @@ in
         message = ''
           services.aspen.tls.auto derives the certificates from the cluster secret. Set services.aspen.clusterSecretFile
           to a file with the same secret on all nodes.
-        '';
-      }
-      {
-        assertion = tls.auto -> tls.certFile == null && tls.keyFile == null;
-        message = ''
-          services.aspen.tls.auto is set together with tls.certFile or tls.keyFile. Remove those two, or turn tls.auto
-          off to keep your own certificate.
         '';
       }
       {

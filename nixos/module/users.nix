@@ -2,27 +2,17 @@
 { config, lib, ... }:
 let
   inherit (lib) mkOption types;
+  inherit (import ./option.nix { inherit lib; }) list secretFile;
 
   cfg = config.services.aspen;
 
-  strings =
-    example: description:
-    mkOption {
-      type = types.listOf types.str;
-      default = [ ];
-      inherit example description;
-    };
+  strings = list types.str;
 
   user.options = {
-    passwordFile = mkOption {
-      type = types.nullOr types.externalPath;
-      default = null;
-      example = "/run/secrets/aspen-patroni-password";
-      description = ''
-        File with the user's password, which only root has to read. If its content changes outside a switch, reload the
-        node. While it is missing or empty, the node skips this user. The user of a client certificate needs none.
-      '';
-    };
+    passwordFile = secretFile "/run/secrets/aspen-patroni-password" ''
+      File with the user's password, which only root has to read. If its content changes outside a switch, reload the
+      node. While it is missing or empty, the node skips this user. The user of a client certificate needs none.
+    '';
     roles = strings [ "patroni" ] "The user's roles. `root` may do everything.";
   };
 
@@ -67,16 +57,6 @@ in
   };
 
   config = lib.mkIf cfg.enable {
-    assertions = [
-      {
-        assertion = cfg.settings.auth_enabled == true -> cfg.settings ? users.root;
-        message = ''
-          services.aspen.settings.auth_enabled is set, and authentication needs a user root. Declare
-          services.aspen.users.root, which may be empty.
-        '';
-      }
-    ];
-
     services.aspen.settings = {
       users = lib.mapAttrs (name: user: {
         inherit (user) roles;

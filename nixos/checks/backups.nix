@@ -1,4 +1,4 @@
-# The check of services.aspen.backup.schedule takes calendar events, and refuses other words.
+# The checks of services.aspen.backup take calendar events and keys of age, and refuse other words and a mistyped key.
 {
   lib,
   callPackage,
@@ -25,10 +25,17 @@ let
     "25:00"
     "daily Europe/Berlim"
   ];
+
+  checkRecipient = recipient: callPackage ../module/recipient.nix { inherit recipient; };
+  recipient = checkRecipient "age1y7qmav4e6vjltlpx7a3zaknddf24fd2ugt8tkqra6e38d25329uqsr8ynz";
+  mistyped = testers.testBuildFailure (
+    checkRecipient "age17yqmav4e6vjltlpx7a3zaknddf24fd2ugt8tkqra6e38d25329uqsr8ynz"
+  );
 in
-runCommand "aspen-schedules" { inherit accepted; } ''
+runCommand "aspen-backups" { inherit accepted recipient; } ''
   ${lib.concatMapStringsSep "\n" (
     failure: "grep services.aspen.backup.schedule ${failure}/testBuildFailure.log"
   ) refused}
+  grep services.aspen.backup.recipients ${mistyped}/testBuildFailure.log
   touch $out
 ''
