@@ -71,6 +71,12 @@ let
         };
       };
     };
+    # This follows the advice of both refusals in examples/patroni.nix.
+    shared = patroniBesideK3s {
+      services.aspen.settings.http_addr = lib.mkForce "0.0.0.0:4600";
+      services.aspen.settings.extra_http_addrs = [ "127.0.0.1:2379" ];
+      services.patroni.settings.etcd3.cert = "/etc/aspen-tls/patroni.pem";
+    };
     open = evaluate "paris" { services.aspen.openToLocalUsers = true; };
     percent = evaluate "paris" {
       services.aspen = {
@@ -162,6 +168,18 @@ let
     services.caddy.enable = true;
     boot.kernel.sysctl."net.core.wmem_max" = 1000000;
   };
+  patroniBesideK3s =
+    more:
+    evaluate "paris" {
+      imports = [
+        ../examples/secured.nix
+        ../examples/k3s.nix
+        ../examples/patroni.nix
+        more
+      ];
+    };
+  refusalsOf =
+    system: lib.catAttrs "message" (lib.filter (stated: !stated.assertion) system.assertions);
   container = evaluate "paris" { boot.isContainer = true; };
   warnsOfPlugin =
     version: declarativePlugins:
@@ -183,9 +201,15 @@ let
     expect (lib.subtractLists (lib.splitString "\n" system.systemd.units.${unit}.text) lines) [ ];
 
   failures = lib.runTests {
-    "test: NixOS accepts each system" = expect (lib.concatMap (
-      system: lib.catAttrs "message" (lib.filter (stated: !stated.assertion) system.assertions)
-    ) (lib.attrValues systems ++ [ rome ])) [ ];
+    "test: NixOS accepts each system" = expect (lib.concatMap refusalsOf (
+      lib.attrValues systems ++ [ rome ]
+    )) [ ];
+    "test: Patroni beside k3s is refused for its port and its certificate" =
+      expect (map (message: lib.head (lib.splitString " " message)) (refusalsOf (patroniBesideK3s { })))
+        [
+          "Patroni"
+          "services.aspen.tls.clientCaFile"
+        ];
 
     "test: berlin serves the relay" = expect (settings berlin).serve_relay "[::]:4602";
     "test: berlin leads" = expect (settings berlin).leader_priority 2;
