@@ -79,15 +79,11 @@ let
     services.aspen.clusterSecretFile = "/etc/aspen-cluster-secret";
   };
 
-  # The machines that examples/secured.nix lists, with their secret.
+  # The machines that examples/secured.nix lists.
   cities =
     modules:
     lib.genAttrs [ "berlin" "paris" "rome" ] (_: {
-      imports = [
-        module
-        secret
-      ]
-      ++ modules;
+      imports = [ module ] ++ modules;
       networking.domain = "example.com";
     });
 
@@ -119,6 +115,8 @@ let
         _module.args.prelude = lib.mkDefault "";
         name = "aspen-${name}";
         inherit nodes;
+        # With the manual on the machines, an edit of any page would repeat every scenario.
+        defaults.documentation.doc.enable = false;
         testScript = builtins.readFile ./common.py + prelude + builtins.readFile (./. + "/${name}.py");
       }
     );
@@ -132,10 +130,25 @@ lib.mapAttrs scenario {
 
   secured = cities [
     ../examples/secured.nix
+    secret
     ready
   ];
 
+  deployment = cities [
+    ../examples/secured.nix
+    ../examples/programs.nix
+    ../examples/app.nix
+    ./deployment.nix
+  ];
+
+  monitoring = cities [
+    ../examples/secured.nix
+    ../examples/monitoring.nix
+    secret
+  ];
+
   rotation = cities [
+    secret
     {
       specialisation.secured.configuration = ../examples/secured.nix;
       specialisation.running.configuration = {
@@ -150,6 +163,7 @@ lib.mapAttrs scenario {
 
   patroni = cities [
     ../examples/secured.nix
+    secret
     ready
     ./patroni.nix
   ];
