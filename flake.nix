@@ -16,6 +16,17 @@
         lib.genAttrs systems (system: f nixpkgs.legacyPackages.${system} self.packages.${system});
       eachLinux = each linux;
       eachSystem = each (linux ++ [ "aarch64-darwin" ]);
+      allChecks = eachLinux (
+        pkgs: own:
+        import ./nixos/checks {
+          inherit
+            lib
+            pkgs
+            own
+            self
+            ;
+        }
+      );
     in
     {
       packages = eachSystem (
@@ -23,6 +34,7 @@
         {
           default = own.aspen-node;
           aspen-node = pkgs.callPackage ./nixos/packages/aspen-node.nix { };
+          aspen-node-hiqlite = own.aspen-node.override { features = [ "hiqlite" ]; };
           aspen-manual = pkgs.callPackage ./nixos/packages/manual.nix { };
           aspen-tools = pkgs.callPackage ./nixos/packages/tools.nix { };
         }
@@ -34,18 +46,18 @@
 
       overlays.default = final: _: {
         aspen-node = final.callPackage ./nixos/packages/aspen-node.nix { };
+        aspen-node-hiqlite = final.aspen-node.override { features = [ "hiqlite" ]; };
         aspen-manual = final.callPackage ./nixos/packages/manual.nix { };
       };
 
       nixosModules = {
         default = self.nixosModules.aspen;
         aspen =
-          {
-            config,
-            extendModules,
-            pkgs,
-            ...
-          }:
+          { config, pkgs, ... }:
+          let
+            isHiqlite = config.services.aspen.settings.control_backend == "hiqlite";
+            name = if isHiqlite then "aspen-node-hiqlite" else "aspen-node";
+          in
           {
             # The module system takes modules with the same key once, however often they are imported.
             key = "${toString ./flake.nix}#nixosModules.aspen";
@@ -53,15 +65,7 @@
             imports = [ ./nixos/module ];
             # The overlay's package is built with the machine's nixpkgs, which may cross-compile.
             services.aspen.package = lib.mkDefault (
-              pkgs.aspen-node or (import ./nixos/module/fallback-package.nix {
-                inherit
-                  lib
-                  config
-                  extendModules
-                  pkgs
-                  ;
-                package = self.packages.${pkgs.stdenv.hostPlatform.system}.aspen-node;
-              })
+              pkgs.${name} or self.packages.${pkgs.stdenv.hostPlatform.system}.${name}
             );
           };
       };
@@ -73,33 +77,18 @@
 
       apps = eachSystem (pkgs: own: import ./nixos/packages/apps.nix { inherit lib pkgs own; });
 
-      checks = eachLinux (
-        pkgs: own:
-        import ./nixos/checks {
-          inherit
-            lib
-            pkgs
-            own
-            self
-            ;
-        }
-      );
+      checks = lib.mapAttrs (_: checks: checks.ordered) allChecks;
 
-      # `nix flake check` skips these, but `nix build .#checks.SYSTEM.vm-NAME` looks here too, and so finds every scenario.
-      legacyPackages = eachLinux (
-        _: _: {
-          checks = eachLinux (
-            _: own: lib.mapAttrs' (name: lib.nameValuePair "vm-${name}") own.aspen-node.tests
-          );
-        }
-      );
+      # `nix flake check` skips these. `nix build .#checks.SYSTEM.vm-NAME` looks here too, and so finds every scenario.
+      legacyPackages = lib.mapAttrs (_: checks: {
+        aspen-checks = checks.alone;
+        checks = eachLinux (
+          _: own: lib.mapAttrs' (name: lib.nameValuePair "vm-${name}") own.aspen-node.tests
+        );
+      }) allChecks;
 
       devShells = eachLinux (
-        pkgs: own:
-        let
-          rust = pkgs.callPackage ./nixos/packages/rust.nix { };
-        in
-        {
+        pkgs: own: {
           default = pkgs.mkShell {
             inputsFrom = [ own.aspen-node ];
             # Debug builds need this; see nixos/checks/default.nix.
@@ -115,8 +104,6 @@
               pkgs.ruff
               pkgs.rust-analyzer
               pkgs.shellcheck
-              rust.clippy
-              rust.rustfmt
             ];
           };
         }

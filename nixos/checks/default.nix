@@ -1,5 +1,5 @@
-# What `nix flake check` builds: the package, the tests, lints, documents, simulated clusters, and
-# real ones of virtual machines.
+# The checks: the packages, clusters of virtual machines, the tests, lints, documents and simulated clusters.
+# `ordered` is what `nix flake check` builds. `alone` has the same checks, but none of them waits for another.
 {
   lib,
   pkgs,
@@ -7,21 +7,8 @@
   self,
 }:
 let
-  rust = pkgs.callPackage ../packages/rust.nix { };
-  features = "--workspace --features=${lib.concatStringsSep "," own.aspen-node.features}";
-
-  # The code is free of warnings with the Rust that Cargo.toml names. A newer one, from another nixpkgs, adds lints.
-  isRustNewer = lib.versionOlder (lib.importTOML ../../Cargo.toml).workspace.package.rust-version (
-    lib.versions.majorMinor rust.version
-  );
-  denyWarnings = lib.optionalString (!isRustNewer) "--deny warnings";
-
-  # The machines of the checks share the flake's package. The module's fallback would compile Aspen once more, without Hiqlite.
-  module = {
-    imports = [ self.nixosModules.aspen ];
-    # This outranks the fallback, and yields to a package that a check names.
-    services.aspen.package = lib.mkOverride 900 own.aspen-node;
-  };
+  module = self.nixosModules.aspen;
+  everything = "--workspace --features=hiqlite";
 
   withRoot = pkgs.callPackage ./with-root.nix { };
 
@@ -45,6 +32,8 @@ let
   scenarios = [
     "cluster"
     "secured"
+    "deployment"
+    "monitoring"
     "partition"
     "crash"
   ];
@@ -67,62 +56,63 @@ let
     builtins.deepSeq run run
   );
 
-  lintNames = [
-    "lints"
-    "fmt"
-    "documents"
-    "units"
-  ];
-
-  # Nix builds in parallel whatever does not depend on each other. So each check that depends on timing waits for the one
-  # before it, and the first waits for the other builds. A failure stops all that wait for it, so nothing waits for a
-  # lint. The lints run while `tests` still compiles.
-  timed =
-    lib.foldl'
-      (
-        earlier: name:
-        earlier
-        // {
-          "vm-${name}" = pkgs.stdenvNoCC.mkDerivation {
-            name = "aspen-vm-${name}";
-            inherit (runs.${name}) buildCommand requiredSystemFeatures;
-            builtAfter = lib.attrValues earlier;
-          };
-        }
-      )
-      {
-        tests = tests.overrideAttrs {
-          # The tests also read the documents, and check each file that those name.
-          src = self;
-          builtAfter =
-            lib.attrValues (removeAttrs untimed lintNames) ++ lib.catAttrs "driver" (lib.attrValues runs);
-        };
+  machines = lib.mapAttrs' (
+    name: run:
+    lib.nameValuePair "vm-${name}" (
+      pkgs.stdenvNoCC.mkDerivation {
+        name = "aspen-vm-${name}";
+        inherit (run) buildCommand requiredSystemFeatures;
       }
-      scenarios;
+    )
+  ) runs;
+
+  # These are the very derivations that users get, so they cannot be made to wait.
+  packages = {
+    package = own.aspen-node;
+    package-hiqlite = own.aspen-node-hiqlite;
+    manual = own.aspen-manual;
+  };
+
+  # Nix builds in parallel whatever does not depend on each other, and stops at the first failure. The virtual machines and
+  # the Rust tests depend on timing, so each needs the cores to itself. The machines come first, so that no other check can
+  # keep them from running, or repeat them by a change of its own inputs.
+  after = earlier: check: check.overrideAttrs { builtAfter = earlier; };
+  compiled = [
+    own.aspen-node
+    own.aspen-node-hiqlite
+  ]
+  ++ lib.catAttrs "driver" (lib.attrValues runs);
+  machinesInTurn = lib.foldl' (
+    earlier: name: earlier // { ${name} = after (compiled ++ lib.attrValues earlier) machines.${name}; }
+  ) { } (map (name: "vm-${name}") scenarios);
+  untimedAfterMachines = lib.mapAttrs (_: after (lib.attrValues machinesInTurn)) untimed;
 
   # All Rust tests. Those of the fuzz corpus need a feature, and so a build of their own.
   # Tests that need root, etcd or libfaketime skip themselves.
   # With a progress bar, Nix's log would show nothing of nextest's output.
-  tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
+  testsOfCode = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
     source scripts/lib/tested-build.sh
     # With these flags, it shares all dependencies with the build of the tests.
     build_next_version cargo --workspace --example handshake-flood
-    ${withRoot} cargo nextest run --offline ${features} --show-progress=counter
-    cargo test --offline ${features} --doc
+    ${withRoot} cargo nextest run --offline ${everything} --show-progress=counter
+    cargo test --offline ${everything} --doc
     cargo test --offline --lib --package aspen-node --package aspen-features --features aspen-node/fuzzing fuzz::
   '';
+  # The tests also read the documents, and check each file that those name.
+  tests = testsOfCode.overrideAttrs { src = self; };
 
   untimed = {
-    package = own.aspen-node;
     tools = own.aspen-tools;
-    manual = own.aspen-manual;
-    simulation = pkgs.callPackage ./simulation.nix { inherit (rust) rustPlatform; };
+    programs = pkgs.callPackage ./programs.nix { inherit (own) aspen-node aspen-node-hiqlite; };
+    simulation = pkgs.callPackage ./simulation.nix {
+      inherit (pkgs.callPackage ../packages/rust.nix { }) rustPlatform;
+    };
 
-    lints = cargo "lints" [ rust.clippy ] ''
-      cargo clippy --offline ${features} --all-targets -- ${denyWarnings}
-      RUSTDOCFLAGS='${denyWarnings}' cargo doc --offline ${features} --no-deps
+    lints = cargo "lints" [ ] ''
+      cargo clippy --offline ${everything} --all-targets -- --deny warnings
+      RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${everything} --no-deps
     '';
-    fmt = cargo "fmt" [ rust.rustfmt ] ''
+    fmt = cargo "fmt" [ ] ''
       cargo fmt --check
       cargo fmt --check --manifest-path src/netdev/Cargo.toml
       cargo fmt --check --manifest-path tests/sim/Cargo.toml
@@ -139,29 +129,31 @@ let
     # What the module refuses. That is known once this is evaluated.
     refusals = pkgs.callPackage ./refusals.nix {
       inherit module;
-      withoutHiqlite = own.aspen-node.override { features = [ ]; };
+      withoutHiqlite = own.aspen-node;
     };
 
     # The values that the options take.
     values = pkgs.callPackage ./values.nix { inherit module; };
 
-    fallback = pkgs.callPackage ./fallback.nix {
-      module = self.nixosModules.aspen;
-      package = own.aspen-node;
+    packages = pkgs.callPackage ./packages.nix {
+      inherit module own;
+      overlay = self.overlays.default;
     };
 
     sources = pkgs.callPackage ./sources.nix {
-      module = self.nixosModules.aspen;
+      inherit module;
       package = own.aspen-node;
       manual = own.aspen-manual;
     };
 
-    schedules = pkgs.callPackage ./schedules.nix { };
+    backups = pkgs.callPackage ./backups.nix { };
 
     configurations = pkgs.callPackage ./configurations.nix {
       inherit (self.inputs) nixpkgs;
       inherit module;
     };
+
+    scrapes = pkgs.callPackage ./scrapes.nix { inherit module; };
 
     monitoring = pkgs.callPackage ../monitoring/check.nix { inherit module; };
 
@@ -179,4 +171,13 @@ let
         '';
   };
 in
-untimed // timed
+{
+  alone = packages // machines // untimed // { inherit tests; };
+  ordered =
+    packages
+    // machinesInTurn
+    // untimedAfterMachines
+    // {
+      tests = after (lib.attrValues untimedAfterMachines) tests;
+    };
+}

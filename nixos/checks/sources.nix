@@ -97,6 +97,9 @@ let
     "test: other machines get no manual" = expect (manualsOf withoutAspen) [ ];
     "test: the manual needs documentation.enable" = expect (manualsOf withoutDocumentation) [ ];
     "test: the manual needs documentation.doc.enable" = expect (manualsOf withoutShareDoc) [ ];
+    "test: the machines of the scenarios get no manual" =
+      expect (manualsOf package.tests.single.nodes.node)
+        [ ];
     "test: an edit reaches the machine" = expect (manualsOf afterEdit) [ "${editedManual}" ];
     "test: an edit changes no package or unit" = expect (running afterEdit) (running beforeEdit);
   };

@@ -9,7 +9,7 @@
   util-linux,
   versionCheckHook,
   # Features of Cargo.toml beside the default ones. SQLite comes with its crate and takes a C compiler.
-  features ? [ "hiqlite" ],
+  features ? [ ],
 }:
 let
   inherit (callPackage ./rust.nix { }) rustPlatform;
@@ -21,7 +21,7 @@ let
   };
 in
 rustPlatform.buildRustPackage (finalAttrs: {
-  pname = "aspen-node";
+  pname = lib.concatStringsSep "-" ([ "aspen-node" ] ++ features);
   inherit (manifest) version;
 
   src = (import ./source.nix { inherit lib; }).programs;
@@ -37,6 +37,11 @@ rustPlatform.buildRustPackage (finalAttrs: {
   nativeBuildInputs = [ installShellFiles ];
   # The scripts in libexec get their interpreter from here. NixOS has no /bin/bash.
   buildInputs = lib.optional stdenv.hostPlatform.isLinux bash;
+
+  # The loader reads all relocations into the memory of each process. Unpacked, they take megabytes.
+  env = lib.optionalAttrs stdenv.hostPlatform.isLinux { NIX_LDFLAGS = "-z pack-relative-relocs"; };
+  # By default, nixpkgs keeps the symbols, which are nearly a third of the programs.
+  stripAllList = [ "bin" ];
 
   # Many tests depend on timing, and would fail a user's build on a busy machine. The check `tests` runs them.
   doCheck = false;

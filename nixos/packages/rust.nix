@@ -1,28 +1,24 @@
-# The toolchain: nixpkgs' Rust, or Rust's official binaries where nixpkgs' is older than the rust-version of Cargo.toml.
+# The toolchain: Rust's official binaries, of the release that the tests use. So the compiler does not change with nixpkgs.
 {
   lib,
   stdenv,
   callPackage,
-  clippy,
   makeRustPlatform,
   path,
   pkgsBuildBuild,
-  rustPlatform,
-  rustc,
-  rustfmt,
 }:
 let
   required = (lib.importTOML ../../Cargo.toml).workspace.package.rust-version;
 
   # Each sum is published at https://static.rust-lang.org/dist/rust-VERSION-PLATFORM.tar.gz.sha256.
   release = {
-    version = "1.100.0";
+    version = "1.100.1";
     hashes = {
-      aarch64-apple-darwin = "bff12b7c3f257e2b0ed6f3f22b6345ef8462762680b26b5ae0cd8e1ed4c1c135";
-      aarch64-unknown-linux-gnu = "95dabd6b3a6c7114646e067a36f512cbbf03eb09bec8b0dbef454aa2c721c364";
-      aarch64-unknown-linux-musl = "62d8efe59297d0620a585035630525e985015b0d14eb8ec71f567abd2d0b0da8";
-      x86_64-unknown-linux-gnu = "5fb0a7fff979867975f375e23687d265254ffc4129325351bb611c209519cd0b";
-      x86_64-unknown-linux-musl = "4c047fb70e394d0bac1fc7c009dc55261e5add6bf5928434ee64cd096f7a951e";
+      aarch64-apple-darwin = "260b1c6e421cfb932227fad97cf3a0556c8ab85517aa1ac574e7489487c238f9";
+      aarch64-unknown-linux-gnu = "f86f656ac30e656a306e3af48b8333fe9e9616454301714358c05a91dfd2754e";
+      aarch64-unknown-linux-musl = "7eb70befcbc1d16043f2739980fd11e7f374283f3040e151bbfdb7d8e3ce1091";
+      x86_64-unknown-linux-gnu = "0b9af2dbe8d25733adcaac2da452fbe3e43cf4300255102d20d4d1c2e386935d";
+      x86_64-unknown-linux-musl = "6eaa7d05e600627ee1e8aadb219cd5ce05340a20ad2b94ebf0b2a8f6a92e6090";
     };
   };
   bootstrap = path + "/pkgs/development/compilers/rust/bootstrap.nix";
@@ -58,21 +54,13 @@ let
       '';
   });
 in
-if lib.versionAtLeast rustc.version required then
-  {
-    inherit (rustc) version;
-    inherit clippy rustPlatform rustfmt;
-  }
-else
-  assert lib.assertMsg (lib.versionAtLeast release.version required)
-    "Aspen needs Rust ${required}. Raise the version and the hashes in nixos/packages/rust.nix.";
-  {
-    inherit (release) version;
-    clippy = official;
-    rustfmt = official;
-    rustPlatform = makeRustPlatform {
-      rustc = official;
-      cargo = official;
-      inherit (pkgsBuildBuild) cargo-auditable;
-    };
-  }
+assert lib.assertMsg (lib.versionAtLeast release.version required)
+  "Aspen needs Rust ${required}. Raise the version and the hashes in nixos/packages/rust.nix.";
+{
+  # This rustc brings clippy and rustfmt along.
+  rustPlatform = makeRustPlatform {
+    rustc = official;
+    cargo = official;
+    inherit (pkgsBuildBuild) cargo-auditable;
+  };
+}

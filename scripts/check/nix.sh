@@ -15,7 +15,7 @@ NIXFMT_VERSION=0.5.3
 EXPOSURE_MAX=15
 # Scenarios for NixOS alone: the hosts have neither Kubernetes nor the module.
 # tests/e2e/healing covers the events of `replace`.
-NIXOS_ONLY='^(k3s|kubernetes|patroni|refused|replace|rotation|secrets|secured|single)$'
+NIXOS_ONLY='^(deployment|k3s|kubernetes|monitoring|patroni|refused|replace|rotation|secrets|secured|single)$'
 # Directives by the version of systemd that introduced them. Older ones pass them over, with a warning.
 declare -A SINCE=([LogFilterPatterns]=253 [RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
 
@@ -154,6 +154,14 @@ assert re.fullmatch(r"sha256-[A-Za-z0-9+/]{43}=", locked["narHash"]), locked["na
 END
 }
 
+# Users get the compiler that runs these tests.
+rust_matches() {
+  local tested
+  read -r _ tested _ < <(rustc --version)
+  grep --quiet --fixed-strings "version = \"$tested\";" nixos/packages/rust.nix ||
+    { echo "The tests use Rust $tested. Put its version and hashes into nixos/packages/rust.nix, or test with the one there."; return 1; }
+}
+
 # What the module writes is a configuration that the daemon takes.
 settings() {
   source scripts/lib/tested-build.sh
@@ -221,6 +229,7 @@ if find_program systemd-analyze systemd && find_program /bin/kill procps; then
 else
   skip "units are valid, the node's unit is closed" "systemd-analyze or /bin/kill cannot be installed (Debian: systemd, procps)"
 fi
+check "the flake has the Rust of the tests" rust_matches
 check "the daemon takes what the module writes" settings
 check "reloads and switches work on systemd 257" switch_steps 257
 check "reloads and switches work on systemd 260" switch_steps 260
