@@ -229,7 +229,7 @@ let
       "LoadCredential=ticket:/etc/aspen-app-ticket"
     ];
     "test: a node and a tunnel are closed to local users by default" = expect [
-      (settings percent ? open_to_local_users)
+      ((file percent).settings ? open_to_local_users)
       (percent.systemd.services.aspen-connect.environment ? CONNECT_FLAGS)
     ] (lib.replicate 2 false);
     "test: an option opens the node" = expect (settings open).open_to_local_users true;

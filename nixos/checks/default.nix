@@ -74,8 +74,8 @@ let
   };
 
   # Nix builds in parallel whatever does not depend on each other, and stops at the first failure. The virtual machines and
-  # the Rust tests depend on timing, so each needs the cores to itself. The machines come first, so that no other check can
-  # keep them from running, or repeat them by a change of its own inputs.
+  # the Rust tests depend on timing, so each needs the cores to itself. The machines come first, so that no test or lint
+  # can keep them from running, or repeat them. The inputs of a check do not wait, but none of them compiles Aspen.
   after = earlier: check: check.overrideAttrs { builtAfter = earlier; };
   compiled = [
     own.aspen-node

@@ -83,7 +83,7 @@ let
       scrapes
         [
           single
-          public
+          (metricsAt "[::]:2381")
           (aspen {
             openFirewall = true;
             initialCluster = [
@@ -98,7 +98,7 @@ let
     "test: peers" =
       scrapes
         [
-          public
+          (metricsAt "[::]:2381")
           (peersAt {
             berlin = [
               "berlin:4601"
@@ -182,6 +182,50 @@ let
     "test: no certificate" = refuses (
       clientPorts ++ [ (aspen { tls.clientCaFile = "/etc/clients.pem"; }) ]
     ) "has no certificate for the client port.";
+
+    "test: two members on one host" = refuses [
+      secured
+      public
+      (aspen { initialCluster = [ "rome.example.com:4611" ]; })
+    ] onlyOwn;
+    "test: peers among the settings" = refuses [
+      single
+      public
+      (aspen { settings.peers = [ "a ticket" ]; })
+    ] onlyOwn;
+    "test: a member that is added by hand" = refuses [
+      single
+      public
+      (aspen { settings.bootstrap = "manual"; })
+    ] onlyOwn;
+    "test: a member of Hiqlite" = refuses [
+      single
+      public
+      (aspen { settings.hiqlite.raft_addr = "192.0.2.1:4602"; })
+    ] onlyOwn;
+    "test: IPv6 on a port of IPv4" =
+      refuses
+        [
+          secured
+          public
+          (aspen { initialCluster = [ "2001:db8::1" ]; })
+        ]
+        "scrapes IPv6 addresses, but settings.metrics_addr is one of IPv4. The wildcard [::] serves both.";
+    "test: a member's CA on another machine" = refuses [
+      (listed "4600")
+      token
+      tls
+      ca
+    ] "names /var/lib/aspen-ca/ca.pem, which only a member with tls.auto has.";
+    "test: a token without TLS on another machine" = refuses [
+      (listed "4600")
+      token
+    ] "would send its token in clear text. If the nodes have no TLS, set tls.enable = false.";
+    "test: the same on purpose" = scrapes [
+      (listed "4600")
+      token
+      (prometheus { tls.enable = false; })
+    ] (cities "4600");
 
     "test: monitoring opens no port" =
       expect

@@ -60,6 +60,22 @@ let
     "test: free-form settings are written as they are" = expect (written { settings = freeForm; }) (
       written { } // freeForm
     );
+    "test: a free-form setting may depend on another setting, and on the package" = expect (
+      lib.filterAttrs
+      (name: _: name == "leader_priority" || name == "name")
+      (nixos (
+        { config, ... }:
+        let
+          inherit (config.services.aspen) package settings;
+        in
+        {
+          imports = [ module ];
+          services.aspen.enable = true;
+          services.aspen.settings.leader_priority = lib.mkIf (settings.serve_relay == null) 2;
+          services.aspen.settings.name = lib.mkIf (package.version == "0.1.0") "old";
+        }
+      )).config.environment.etc."aspen/aspen.toml".source.settings
+    ) { leader_priority = 2; };
     "test: undeclared keys join declared ones" =
       expect (written { settings.hiqlite.tls = "off"; }).hiqlite
         { tls = "off"; };

@@ -23,7 +23,9 @@ in
   # The examples for k3s and Kubernetes make both of these changes to the client port.
   assertions = [
     {
-      assertion = isLoopback aspen.settings.http_addr -> lib.all isLoopback etcd3.hosts;
+      assertion =
+        isLoopback aspen.settings.http_addr
+        -> lib.all isLoopback etcd3.hosts || aspen.settings.advertise_client_urls or null != null;
       message = ''
         Patroni calls ${toString etcd3.hosts}, but services.aspen.settings.http_addr is ${aspen.settings.http_addr}, which
         other machines cannot reach. On each member, set http_addr = lib.mkForce "0.0.0.0:4600", and keep the present

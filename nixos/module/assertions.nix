@@ -12,15 +12,16 @@ let
   publicAddresses = address.publicClientAddresses cfg.settings;
   asksForCredentials = cfg.tls.auto || cfg.httpTokenFile != null || cfg.tls.clientCaFile != null;
 
+  setIn = settings: lib.filter (name: settings.${name} or null != null);
   secretSettings =
-    lib.intersectLists (lib.attrNames cfg.settings) [
+    setIn cfg.settings [
       "secret_key_file"
       "http_token_file"
       "join_ticket_file"
       "cluster_secret_file"
     ]
     ++ map (name: "hiqlite.${name}") (
-      lib.intersectLists (lib.attrNames cfg.settings.hiqlite) [
+      setIn cfg.settings.hiqlite [
         "secret_raft_file"
         "secret_api_file"
       ]
@@ -79,7 +80,7 @@ in
       '';
     }
     {
-      assertion = !(cfg.settings ? data_dir);
+      assertion = cfg.settings.data_dir or null == null;
       message = ''
         services.aspen.settings.data_dir is set, and the node may write to its state directory alone,
         /var/lib/aspen. To keep data on another disk, mount that at /var/lib/private/aspen.

@@ -12,9 +12,18 @@ let
   inherit (config.services.aspen.monitoring) prometheus;
   ownCa = "/var/lib/aspen-ca/ca.pem";
 
-  targetsPriority = options.services.aspen.monitoring.prometheus.targets.highestPrio;
-  hasDefaultTargets = targetsPriority == (lib.mkOptionDefault null).priority;
-  inherit (import ./scrapes.nix { inherit config lib hasDefaultTargets; }) defaultTargets problem;
+  inherit
+    (import ./scrapes.nix {
+      inherit
+        config
+        lib
+        options
+        ownCa
+        ;
+    })
+    defaultTargets
+    problem
+    ;
 
   inherit (import ./specifiers.nix { inherit lib; }) loadCredential;
   secrets = lib.filterAttrs (_: file: file != null) {
@@ -84,9 +93,9 @@ in
           services.aspen.monitoring.prometheus ${toString problem}.
           To scrape all members, do one of these:
           - Set services.aspen.settings.metrics_addr = "0.0.0.0:2381" on each, and open that port, which has no login. Leave
-            tokenFile and tls unset. The default targets are then the hosts of initialCluster, or of peers if each has an address.
-          - List their client ports in targets, and set tokenFile. If they have TLS, set tls.enable, tls.caFile
-            (${ownCa} with tls.auto), and tls.clientCertFile if they ask for a certificate.
+            tokenFile and tls unset. The default targets are then the hosts of initialCluster, or of peers if each has its own.
+          - List their client ports in targets, and set tokenFile. If they have TLS, set tls.enable, and tls.caFile: with tls.auto,
+            ${ownCa} on a member, and elsewhere a copy. If they ask for a certificate, set tls.clientCertFile.
           For any other set-up, turn this option off, and write the job as in docs/operating/monitoring.md.
         '';
       }

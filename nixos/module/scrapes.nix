@@ -3,7 +3,8 @@
 {
   config,
   lib,
-  hasDefaultTargets,
+  options,
+  ownCa,
 }:
 let
   inherit (config.networking) firewall;
@@ -13,15 +14,28 @@ let
   inherit (aspen.monitoring.prometheus) targets tls tokenFile;
   address = import ./address.nix { inherit lib; };
 
-  hasPublicMetrics = metrics_addr != null && !address.isLoopback metrics_addr;
+  own = options.services.aspen.monitoring.prometheus;
+  isUnset = option: option.highestPrio == (lib.mkOptionDefault null).priority;
+  isPublic = listensAt: listensAt != null && !address.isLoopback listensAt;
+  isIpv6 = lib.hasPrefix "[";
+
+  hasPublicMetrics = isPublic metrics_addr;
   metricsPort = address.port metrics_addr;
   hasTls = aspen.tls.auto || aspen.tls.certFile != null;
 
   # The addresses of each listed member. A peer that is reached through a relay may have none.
-  members =
+  listed =
     map lib.singleton (lib.defaultTo aspen.initialCluster aspen.settings.initial_cluster or null)
     ++ lib.catAttrs "addresses" (lib.attrValues aspen.peers);
-  isOneOfSeveral = lib.length members > 1 || aspen.joinTicketFile != null;
+  hosts = lib.unique (map address.host (lib.concatMap (lib.take 1) listed));
+  hasFurtherPeers = lib.length (aspen.settings.peers or [ ]) > lib.length (lib.attrNames aspen.peers);
+  knowsAllHosts = listed != [ ] && lib.length hosts == lib.length listed && !hasFurtherPeers;
+  isOneOfSeveral =
+    lib.length listed > 1
+    || hasFurtherPeers
+    || aspen.joinTicketFile != null
+    || aspen.settings.bootstrap == "manual"
+    || isPublic aspen.settings.hiqlite.raft_addr;
 
   remoteTargets = lib.filter (target: !address.isLoopback target) targets;
   hasPortOf =
@@ -52,8 +66,8 @@ let
 in
 {
   defaultTargets =
-    if hasPublicMetrics && members != [ ] && !lib.elem [ ] members then
-      map (member: "${address.host (lib.head member)}:${toString metricsPort}") members
+    if hasPublicMetrics && knowsAllHosts then
+      map (host: "${host}:${toString metricsPort}") hosts
     else
       # A node with TLS must be addressed by a name in its certificate, which is not known here.
       lib.optional (aspen.enable && (metrics_addr != null || !hasTls)) (
@@ -67,14 +81,20 @@ in
       "scrapes only ${toString targets}, so it would miss the death of another member"
     else if aspen.enable && remoteTargets != [ ] && !reachesOthers then
       "scrapes ${toString remoteTargets}, but the node serves no such port to other machines"
-    else if aspen.enable && hasDefaultTargets && lib.length remoteTargets > 1 && closesMetricsPort then
+    else if
+      aspen.enable && isUnset own.targets && lib.length remoteTargets > 1 && closesMetricsPort
+    then
       "scrapes a port that the firewall closes. If the other members admit this machine in another way, list the targets"
+    else if hasPortOf metrics_addr (lib.filter isIpv6 targets) && !isIpv6 metrics_addr then
+      "scrapes IPv6 addresses, but settings.metrics_addr is one of IPv4. The wildcard [::] serves both"
     else if !tls.enable && (tls.caFile != null || tls.clientCertFile != null) then
       "has files for TLS, but TLS is off"
     else if hasPortOf metrics_addr targets && tls.enable then
       "has TLS on, but settings.metrics_addr serves plain HTTP"
     else if hasPortOf metrics_addr remoteTargets && tokenFile != null then
       "would send its token in clear text to settings.metrics_addr, which needs none"
+    else if !aspen.enable && remoteTargets != [ ] && tokenFile != null && isUnset own.tls.enable then
+      "would send its token in clear text. If the nodes have no TLS, set tls.enable = false"
     else if scrapesClientPort && (aspen.enable || hasTls) && tls.enable != hasTls then
       "and the client port differ in whether they use TLS"
     else if scrapesClientPort && aspen.tls.clientCaFile != null && tls.clientCertFile == null then
@@ -83,6 +103,8 @@ in
       "has no token for the client port"
     else if scrapesClientPort && aspen.tls.auto && !hasCa then
       "lacks the CA of the client port"
+    else if tls.caFile == ownCa && !(aspen.enable && aspen.tls.auto) then
+      "names ${ownCa}, which only a member with tls.auto has"
     else
       null;
 }

@@ -14,6 +14,8 @@ let
     bootstrap = "auto";
     client_keys = [ ];
     iroh_mdns = false;
+    learner = false;
+    network_profile = "lan";
   };
   settings = lib.filterAttrs (name: value: value != daemonDefaults.${name} or { }) (
     lib.filterAttrsRecursive (_: value: value != null) cfg.settings

@@ -32,12 +32,13 @@ in
     example.rollback_window_s = "7d";
     description = ''
       Content of {file}`/etc/aspen/aspen.toml`: any key of [aspen.example.toml](../aspen.example.toml), which the node
-      checks when the system is built. A key that is `null` keeps its default. The options of {option}`services.aspen` set
+      checks when the system is built, or in a cross build at the switch. A key that is `null` keeps its default, and a
+      duration or a size may have a unit. The options of {option}`services.aspen` set
       `node_id`, `initial_cluster`, `peers`, `client_keys`, `users`, `roles`, `open_to_local_users` and `iroh_relay`; secrets and TLS have options of their own.
     '';
     type = types.submodule {
-      # Unlike TOML's type, this one allows null.
-      freeformType = (pkgs.formats.json { }).type;
+      # Unlike TOML's type, this one allows null, and lets one key depend on another, or on the package.
+      freeformType = types.lazyAttrsOf (types.nullOr (pkgs.formats.json { }).type);
       options = {
         http_addr = mkOption {
           inherit (address) type;

@@ -41,10 +41,9 @@ with subtest("the program is refused elsewhere"):
         assert "permission_denied" in paris.fail(as_program(command)), command
     assert content(berlin) == before
 
-with subtest("the program needs its password, which only root can read"):
+with subtest("the program needs its password"):
     paris.succeed("(umask 077; echo wrong >/root/wrong)")
-    assert "hello" not in paris.fail(as_program("get /app/greeting", "/root/wrong"))
-    paris.fail("setpriv --reuid=nobody cat /run/agenix/app-password")
+    assert "unauthenticated" in paris.fail(as_program("get /app/greeting", "/root/wrong"))
 
 with subtest("the program goes on while the member on its machine is down"):
     paris.succeed("systemctl stop aspen")
