@@ -25,8 +25,8 @@ in
   config = {
     system.activationScripts.agenix = lib.stringAfter [ "etc" ] (
       lib.concatMapAttrsStringSep "\n" (name: given: ''
-        install -D --mode=400 <(echo ${name}-for-tests-alone-as-everyone-can-read-it) /run/agenix.d/${name}
-        mkdir --parents ${dirOf given.path}
+        mkdir --parents /run/agenix.d ${dirOf given.path}
+        (umask 277 && echo ${name}-for-tests-alone-as-everyone-can-read-it >/run/agenix.d/${name})
         ln --symbolic --force /run/agenix.d/${name} ${given.path}
       '') config.age.secrets
     );

@@ -6,15 +6,10 @@ FLEET = [berlin, paris, rome]
 
 
 def as_program(command: str, password_file: str = "/run/agenix/app-password") -> str:
-    """Returns a command line that runs `aspen` with the variables of the program's unit, and as a user like its own."""
+    """Returns a command line that runs `aspen` with the address, the CA and the login of the program's unit."""
     variables = [word for word in unit_property(paris, "app", "Environment").split() if word.startswith("ASPEN_")]
-    flags = " ".join(f"--setenv={variable}" for variable in variables)
-    return (
-        f"systemd-run --quiet --wait --pipe --unit=app-copy --collect --property=DynamicUser=yes {flags} "
-        f"--property=LoadCredential=password:{password_file} "
-        "--setenv=ASPEN_PASSWORD_FILE=/run/credentials/app-copy.service/password "
-        f"$(command -v aspen) --json --timeout {PATIENCE} {command} </dev/null 2>&1"
-    )
+    login = f"env {' '.join(variables)} ASPEN_PASSWORD_FILE={password_file}"
+    return f"{login} aspen --json --timeout {PATIENCE} {command} 2>&1"
 
 
 def wait_for_program(machine: Any) -> None:
