@@ -75,8 +75,8 @@ in
         PEM file with the CA of the nodes' certificates, if the system does not trust it.
       '';
       clientCertFile = secretFile "/run/secrets/aspen-prometheus.pem" ''
-        PEM file with a client certificate and its private key, for nodes that ask for one. Only root has to read
-        it. Restart Prometheus after changing it.
+        PEM file with a client certificate and its private key, for nodes that ask for one. Without {option}`tokenFile`,
+        its name must be that of a user, who needs no role. Only root has to read it. Restart Prometheus after changing it.
       '';
     };
   };
@@ -94,6 +94,7 @@ in
           To scrape all members, do one of these:
           - Set services.aspen.settings.metrics_addr = "0.0.0.0:2381" on each, and open that port, which has no login. Leave
             tokenFile and tls unset. The default targets are then the hosts of initialCluster, or of peers if each has its own.
+            On a machine without those options, list each member's own name with that port in targets.
           - List their client ports in targets, and set tokenFile. If they have TLS, set tls.enable, and tls.caFile: with tls.auto,
             ${ownCa} on a member, and elsewhere a copy. If they ask for a certificate, set tls.clientCertFile.
           For any other set-up, turn this option off, and write the job as in docs/operating/monitoring.md.
