@@ -70,6 +70,7 @@ let
         in
         {
           imports = [ module ];
+          system.stateVersion = lib.trivial.release;
           services.aspen.enable = true;
           services.aspen.settings.leader_priority = lib.mkIf (settings.serve_relay == null) 2;
           services.aspen.settings.name = lib.mkIf (package.version == "0.1.0") "old";
