@@ -48,7 +48,8 @@ def permissions_and_names_are_shown_as_they_are(person: Person, *_: Node) -> Non
         _assert_no_cell_is_squeezed(person, "long-client")
 
         node.call("/v3/auth/enable", {})
-        person.visit("Users and roles")
+        # The form for signing in replaces the page as soon as a request is refused, so its heading may never show.
+        person.click("Users and roles")
         person.click("Use a password")
         person.fill("User", "root")
         person.fill("Password", "first" + Keys.ENTER)
