@@ -15,6 +15,7 @@ mod constants;
 mod errors;
 mod findings;
 mod metrics;
+mod snapshots;
 mod source;
 
 use std::collections::BTreeSet;
