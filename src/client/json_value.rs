@@ -128,4 +128,15 @@ mod tests {
         assert!(encode(b"k", &Ok::<_, ()>(0.0..f64::INFINITY)).is_err());
         assert_eq!(encode(b"k", &(None::<f64>, 0.5, u128::MIN)).unwrap(), b"[null,0.5,0]");
     }
+
+    fn stored(value: impl Into<Bytes>) -> KeyValue {
+        KeyValue { key: "k".into(), value: value.into(), ..KeyValue::default() }
+    }
+
+    #[test]
+    fn float_is_read_as_it_was_written() {
+        for number in (1..1_000).map(|divisor| std::f64::consts::PI / f64::from(divisor)) {
+            assert_eq!(decode(&stored(encode(b"k", &number).unwrap())), Ok(number));
+        }
+    }
 }
