@@ -28,13 +28,19 @@ pub enum JsonError {
         column: usize,
     },
     /// The stored value does not fit the type. For example, a field is missing or has another type.
-    #[error("the value of {} is no valid {type_name} (line {line}, column {column})", printable::bytes(.key))]
+    #[error(
+        "the value of {} is no valid {type_name}{} (line {line}, column {column})",
+        printable::bytes(.key),
+        .missing_field.as_ref().map_or_default(|field| format!(": it lacks the field {field}"))
+    )]
     #[non_exhaustive]
     Mismatch {
         /// The key.
         key: Bytes,
         /// The name of the Rust type.
         type_name: &'static str,
+        /// The field that the type requires and the value lacks, if that is the mismatch.
+        missing_field: Option<String>,
         /// The line at which the mismatch was noticed, from 1 on, or 0 if serde does not know it.
         line: usize,
         /// The column in that line, in bytes.
@@ -68,11 +74,17 @@ pub(super) fn decode<T: DeserializeOwned>(kv: &KeyValue) -> Result<T, JsonError>
     serde_json::from_slice(&kv.value).map_err(|error| {
         let (key, line, column) = (kv.key.clone(), error.line(), error.column());
         if error.is_data() {
-            JsonError::Mismatch { key, type_name: std::any::type_name::<T>(), line, column }
+            let (type_name, missing_field) = (std::any::type_name::<T>(), missing_field(&error));
+            JsonError::Mismatch { key, type_name, missing_field, line, column }
         } else {
             JsonError::Syntax { key, line, column }
         }
     })
+}
+
+/// Takes the name of a missing field from serde's message. That name comes from the type, not from the value.
+fn missing_field(error: &serde_json::Error) -> Option<String> {
+    Some(error.to_string().strip_prefix("missing field `")?.split_once('`')?.0.to_owned())
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(key: &[u8], value: &T) -> Result<Vec<u8>, JsonError> {
@@ -131,6 +143,17 @@ mod tests {
 
     fn stored(value: impl Into<Bytes>) -> KeyValue {
         KeyValue { key: "k".into(), value: value.into(), ..KeyValue::default() }
+    }
+
+    #[test]
+    fn error_names_a_missing_field_and_no_part_of_the_value() {
+        let message =
+            |json: &'static str| decode::<std::ops::Range<u8>>(&stored(json)).unwrap_err().to_string();
+        let missing = message(r#"{"start": 1}"#);
+        assert!(missing.contains("it lacks the field end ("), "{missing}");
+        for json in [r#"{"start": "missing field `hunter2`"}"#, r#"{"hunter2": 1}"#] {
+            assert!(!message(json).contains("hunter2"), "{}", message(json));
+        }
     }
 
     #[test]
