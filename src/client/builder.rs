@@ -146,7 +146,8 @@ impl KvClientBuilder {
     ///
     /// A timeout that is set here also holds while no member accepts connections, so a program can start
     /// before its cluster. By default, a request fails after 20 s, or after 5 s if no member accepts
-    /// connections. It always fails after 5 s if the TLS handshake fails at every address.
+    /// connections. It always fails after 5 s if the TLS handshake fails at every address. `Duration::MAX`
+    /// means no timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self

@@ -61,6 +61,10 @@ const READ_ATTEMPTS_COUNT: usize = 2;
 /// its entries takes as much again.
 const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
+/// A longer timeout is cut to this one, which no process outlives. Adding `Duration::MAX` to an instant would
+/// panic.
+const TIMEOUT_MAX: Duration = Duration::from_hours(30 * 365 * 24);
+
 const _: () = assert!(CONNECT_TIMEOUT_MS * 2 < ABSENT_TIMEOUT_MS);
 const _: () = assert!(ABSENT_SHORT_TIMEOUT_MS < 1_000);
 const _: () = assert!(QUORUM_SHORT_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
@@ -223,7 +227,7 @@ pub(super) struct Deadline {
 impl Deadline {
     pub(super) fn after(timeout: Duration) -> Self {
         let began = Instant::now();
-        Self { began, at: began + timeout }
+        Self { began, at: began + timeout.min(TIMEOUT_MAX) }
     }
 
     fn waited(self) -> Duration {

@@ -510,6 +510,15 @@ fn granted(ttl_s: u64) -> Act {
 }
 
 #[tokio::test]
+async fn longest_timeout_and_time_to_live_overflow_no_clock() {
+    let node = FakeNode::start([written(2), written(3), granted(u64::MAX)]).await;
+    let client = client_within(&[node.address], Duration::MAX);
+    assert_eq!(put(&client).await.unwrap().revision, 2);
+    assert_eq!(client.delete("a").await.unwrap().revision, Revision(3));
+    client.keep_lease(u64::MAX).await.unwrap().check().unwrap();
+}
+
+#[tokio::test]
 async fn lock_is_not_held_by_a_client_whose_own_key_is_gone() {
     let empty = Act::Answer(200, json!({"revision": 9, "kvs": [], "more": false}));
     let node = FakeNode::start([granted(60), written(5), empty]).await;

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use aspen_model::json::LeaseForm;
+use aspen_model::limits::LEASE_TTL_MAX_S;
 use tokio::task::JoinSet;
 
 use super::clock::Moment;
@@ -62,7 +63,7 @@ impl Renewal {
     }
 
     fn new(client: &KvClient, lease: LeaseForm, asked_at: Moment) -> Self {
-        let ttl = Duration::from_secs(lease.ttl_s);
+        let ttl = Duration::from_secs(lease.ttl_s.min(LEASE_TTL_MAX_S.cast_unsigned()));
         Self { client: client.clone(), id: lease.lease, ttl, ends: asked_at + ttl, pending: JoinSet::new() }
     }
 
