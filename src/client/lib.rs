@@ -208,6 +208,9 @@ const SLOW_ATTEMPT_TIMEOUT_MS: u64 = limits::HTTP_REQUEST_TIMEOUT_MS + 1_000;
 const ENCODING: Encoding = Encoding::Base64;
 
 /// A client of one cluster. Clones are cheap and share everything.
+///
+/// Build one client for each Tokio runtime. A connection makes progress only while the runtime that opened it
+/// runs, so if two current-thread runtimes share a client, a call can stall for 7 s.
 #[derive(Clone, Debug)]
 pub struct KvClient {
     inner: Arc<Inner>,
