@@ -234,7 +234,7 @@ const _: () = {
     const fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
     has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles, Login)>(
     );
-    const fn is_shareable<T: Send + Sync + Unpin>() {}
+    const fn is_shareable<T: Send + Sync + Unpin + std::fmt::Debug>() {}
     is_shareable::<(KvClient, Watch, BackupBody, Mirror<Bytes>, View<Bytes>)>();
     is_shareable::<(Lease, Lock, Registration, ClientError)>();
 };

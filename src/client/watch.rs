@@ -6,6 +6,7 @@
 
 mod feed;
 
+use std::fmt;
 use std::time::Duration;
 
 use aspen_model::{KeyRange, KvError, RangeRequest, Revision, limits};
@@ -61,6 +62,14 @@ pub struct Watch {
     is_waiting: bool,
     /// The task that runs `feed`, if there is one. Dropping the set ends it.
     task: JoinSet<()>,
+}
+
+/// The buffered changes are left out, because their values may be secrets.
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut watch = f.debug_struct("Watch");
+        watch.field("range", &self.feed.range).field("revision", &self.seen).finish_non_exhaustive()
+    }
 }
 
 impl KvClient {
