@@ -240,20 +240,21 @@ impl ClientError {
         }
     }
 
-    /// The error's stable code. If a node refused the request, it is the node's code.
+    /// The error's stable code. If a node refused the request, it is the node's code. The module
+    /// [`mod@code`] has names for the common ones.
     pub fn code(&self) -> &str {
         match self {
             Self::Refused { error, .. } => &error.code,
             Self::PartlyDeleted { source, .. } => source.code(),
-            Self::Unreachable { .. } => "unreachable_cluster",
+            Self::Unreachable { .. } => code::UNREACHABLE_CLUSTER,
             Self::OtherCluster { .. } => OTHER_CLUSTER,
-            Self::NotUnderstood { .. } => "not_understood",
-            Self::Busy { .. } => "busy_client",
-            Self::BrokenOff { .. } => "broken_off",
-            Self::OutOfQueue { .. } => "out_of_queue",
-            Self::Conflict { .. } => "conflict",
+            Self::NotUnderstood { .. } => code::NOT_UNDERSTOOD,
+            Self::Busy { .. } => code::BUSY_CLIENT,
+            Self::BrokenOff { .. } => code::BROKEN_OFF,
+            Self::OutOfQueue { .. } => code::OUT_OF_QUEUE,
+            Self::Conflict { .. } => code::CONFLICT,
             Self::Contended { .. } => code::CONTENDED,
-            Self::Json(_) => "bad_json_value",
+            Self::Json(_) => code::BAD_JSON_VALUE,
             Self::Form(error) => error.code(),
             Self::Invalid(error) => error.code(),
         }

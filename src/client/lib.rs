@@ -83,7 +83,7 @@
 //! | manage members and users, or restore | [`KvClient::admin`] |
 //!
 //! A key is anything that has bytes, such as a `&str` or a `String`. The types of requests and replies are in
-//! [`aspen_model`]. The client needs a Tokio runtime.
+//! [`model`]. The client needs a Tokio runtime.
 //!
 //! # Failover
 //!
@@ -166,7 +166,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -174,8 +173,10 @@ pub use self::known_clusters::{KnownClusters, state_home};
 pub use address::{Address, ParseAddressError};
 pub use admin::Admin;
 pub use any_connector::{AnyConnector, AnyStream};
+pub use aspen_model::{self as model, Event, KeyRange, KeyValue, Reply, Revision, code};
 pub use backup::{BackupBody, BackupFormat};
 pub use builder::KvClientBuilder;
+pub use bytes::Bytes;
 #[doc(hidden)]
 pub use caller::Caller;
 pub use deleted::Deleted;
@@ -198,7 +199,7 @@ use self::session_pool::SessionPool;
 use crate::tls::TlsFiles;
 use crate::token::HttpToken;
 use aspen_model::json::{Encoding, ReadReplyForm, WriteReplyForm};
-use aspen_model::{ClusterId, ReadReply, Reply, Revision, limits};
+use aspen_model::{ClusterId, ReadReply, limits};
 
 /// Timeout for one attempt of an operation that waits for other nodes. It is longer than the node's own
 /// timeout, so that the node's answer arrives before the client gives up.

@@ -17,7 +17,6 @@ mod client;
 pub mod clock;
 mod cluster;
 mod cluster_error;
-#[doc(hidden)]
 pub mod code;
 mod declaration;
 #[doc(hidden)]
