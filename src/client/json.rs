@@ -19,8 +19,8 @@ pub struct JsonEntry<T> {
     pub mod_revision: i64,
     /// The number of writes to the key, counting the write that created it.
     pub version: i64,
-    /// The lease that the key is attached to, or 0.
-    pub lease: i64,
+    /// The ID of the key's lease, if it has one.
+    pub lease_id: Option<u64>,
 }
 
 impl KvClient {
@@ -33,8 +33,9 @@ impl KvClient {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<JsonEntry<T>>, ClientError> {
         let Some(kv) = self.get(key).await? else { return Ok(None) };
-        let KeyValue { create_revision, mod_revision, version, lease, .. } = kv;
-        Ok(Some(JsonEntry { value: decode(&kv)?, create_revision, mod_revision, version, lease }))
+        let KeyValue { create_revision, mod_revision, version, .. } = kv;
+        let (value, lease_id) = (decode(&kv)?, kv.lease_id());
+        Ok(Some(JsonEntry { value, create_revision, mod_revision, version, lease_id }))
     }
 
     /// Like [`Self::put`], but encodes the value as JSON.

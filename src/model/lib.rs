@@ -25,6 +25,7 @@ mod error;
 mod explanation;
 mod join;
 pub mod json;
+mod key_value;
 pub mod limits;
 pub mod messages;
 mod node;

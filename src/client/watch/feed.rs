@@ -203,9 +203,7 @@ impl Feed {
     fn accept(&self, address: &Address, message: Message) -> Result<(), ClientError> {
         match message {
             Message::Changes(mut changes) => {
-                changes
-                    .events
-                    .retain(|event| event.kv.as_ref().is_some_and(|kv| self.range.contains(&kv.key)));
+                changes.events.retain(|event| self.range.contains(event.key()));
                 if !changes.events.is_empty() {
                     self.state.send_modify(|state| state.push(changes));
                 }

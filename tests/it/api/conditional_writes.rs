@@ -136,7 +136,7 @@ async fn conditional_put_keeps_the_lease_and_never_revives_its_key() {
     assert_eq!(conflict(client.create("k", "again").await), (0, put.revision));
     let changed = client.put_json_if_unchanged("k", &2, put.revision).await.unwrap().revision;
     let entry = client.get_json::<u32>("k").await.unwrap().unwrap();
-    assert_eq!((entry.value, entry.lease, entry.version), (2, granted.lease.cast_signed(), 2));
+    assert_eq!((entry.value, entry.lease_id, entry.version), (2, Some(granted.lease), 2));
     assert_eq!((entry.create_revision, entry.mod_revision), (put.revision, changed));
 
     client.revoke_lease(granted.lease).await.unwrap();

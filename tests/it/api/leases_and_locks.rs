@@ -206,7 +206,7 @@ async fn revocation_is_reported_and_ends_the_fenced_writes() {
     let moved =
         vec![DeleteRangeRequest::from(KeyRange::key("old")).into(), PutRequest::new("key", "held").into()];
     lock.write(moved).await.unwrap();
-    client.revoke_lease(queue(&client).await[0].lease.cast_unsigned()).await.unwrap();
+    client.revoke_lease(queue(&client).await[0].lease_id().unwrap()).await.unwrap();
     let reason = in_time(lock.lost()).await;
     assert!(matches!(&reason, ClientError::OutOfQueue { key, .. } if key == lock.key()), "{reason}");
     assert_eq!(lock.put("key", "lost").await.unwrap_err().code(), "out_of_queue");
@@ -391,7 +391,7 @@ async fn registration_returns_after_a_deletion_and_an_outage_but_not_after_a_rec
     println!("phase: the key is deleted, and then its lease is revoked");
     client.delete("registered").await.unwrap();
     eventually("the key returns", async || registered().await.is_some()).await;
-    client.revoke_lease(registered().await.unwrap().lease.cast_unsigned()).await.unwrap();
+    client.revoke_lease(registered().await.unwrap().lease_id().unwrap()).await.unwrap();
     eventually("the key returns", async || registered().await.is_some()).await;
     let before = registered().await.unwrap();
     assert_ne!(before.lease, first.lease);

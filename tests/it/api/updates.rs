@@ -48,7 +48,7 @@ async fn update_returns_the_key_as_written_and_keeps_its_lease() {
 
     let (_, granted) = client.put_with_ttl("count", "7", 600).await.unwrap();
     let written = add_one(&client).await.unwrap();
-    assert_eq!((&*written.value, written.lease), (&b"8"[..], granted.lease.cast_signed()));
+    assert_eq!((&*written.value, written.lease_id()), (&b"8"[..], Some(granted.lease)));
     assert_eq!(Some(written), stored().await);
 
     let put = client.put("count", "no number").await.unwrap();
