@@ -11,9 +11,9 @@
 #![allow(clippy::print_stdout, reason = "it says what it did")]
 
 use anyhow::{Context, ensure};
-use aspen_client::{Address, KvClient};
-use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, TxnRequest, next_key};
+use aspen_client::txn::{self, Txn};
+use aspen_client::{Address, KeyRange, KeyValue, KvClient};
+use aspen_model::next_key;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -47,9 +47,8 @@ pub async fn run(client: &KvClient) -> anyhow::Result<Vec<String>> {
     said.push(format!("{} visitors, in {} writes", text(&count.value), count.version));
 
     // A transaction can compare one key, and write another.
-    let is_busy = Compare::new(counter, CompareResult::Greater, TargetUnion::Version(2));
-    let success = vec![PutRequest::new(name, "main door").into()];
-    if client.txn(TxnRequest { compare: vec![is_busy], success, failure: Vec::new() }).await?.succeeded() {
+    let rename = Txn::new().when([txn::has_value(counter, "3")]).then([txn::put(name, "main door")]);
+    if client.txn(rename).await?.succeeded() {
         said.push("the door has a new name".to_owned());
     }
 

@@ -34,8 +34,7 @@ use std::time::Duration;
 use aspen_embedded::KvClient;
 use aspen_embedded::bootstrap::{BootstrapHandle, Builder, LOG_DIRECTIVES};
 use aspen_embedded::client::ClientError;
-use aspen_embedded::model::compare::{CompareResult, TargetUnion};
-use aspen_embedded::model::{Compare, PutRequest, TxnRequest};
+use aspen_embedded::client::txn::{self, Txn};
 use axum::http::StatusCode;
 use axum::routing::{Router, get};
 use tokio::net::TcpListener;
@@ -176,14 +175,12 @@ async fn execute(client: &KvClient, line: &str) -> Result<String, ClientError> {
             None => "ok absent".to_owned(),
         },
         ["put", key, value] => {
-            client.put(key, value.to_owned()).await?;
+            client.put(key, value).await?;
             "ok written".to_owned()
         }
         ["cas", key, old, new] => {
-            let old = TargetUnion::Value(old.to_owned().into());
-            let compare = vec![Compare::new(key, CompareResult::Equal, old)];
-            let success = vec![PutRequest::new(key, new.to_owned()).into()];
-            let reply = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
+            let reply =
+                client.txn(Txn::new().when([txn::has_value(key, old)]).then([txn::put(key, new)])).await?;
             String::from(if reply.succeeded() { "ok written" } else { "ok unchanged" })
         }
         _ => "failed the commands are: get KEY, put KEY VALUE, cas KEY OLD NEW".to_owned(),

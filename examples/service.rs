@@ -59,7 +59,7 @@ async fn greet(client: &KvClient, settings: &Mirror<Settings>) -> Result<Infalli
 /// One copy at a time runs the job. If it loses the leadership, it stops the job and campaigns again.
 async fn lead(client: &KvClient, name: &str) -> Result<Infallible, ClientError> {
     loop {
-        let leadership = client.campaign("/app/leader", name.to_owned(), TTL_S).await?;
+        let leadership = client.campaign("/app/leader", name, TTL_S).await?;
         tokio::select! {
             reason = leadership.lost() => println!("no longer the leader: {reason}"),
             Err(error) = report(&leadership, name) => println!("the job has failed: {error}"),

@@ -7,12 +7,10 @@
 //!   reply of the attempt that was applied, so a write never conflicts with itself.
 
 use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::response_op::Response;
-use aspen_model::{
-    Compare, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, Reply, RequestOp, TxnRequest,
-};
+use aspen_model::{Compare, KeyValue, RangeRequest, Reply, RequestOp};
 use bytes::Bytes;
 
+use crate::txn::{self, Txn};
 use crate::{ClientError, Deleted, KvClient};
 
 impl KvClient {
@@ -30,7 +28,7 @@ impl KvClient {
     ///
     /// # Errors
     /// [`ClientError::Conflict`] if the key exists. For the others, see [`ClientError`].
-    pub async fn create(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
+    pub async fn create(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Reply, ClientError> {
         self.put_if_unchanged(key, value, 0).await
     }
 
@@ -46,19 +44,18 @@ impl KvClient {
     pub async fn put_if_unchanged(
         &self,
         key: impl AsRef<[u8]>,
-        value: impl Into<Bytes>,
+        value: impl AsRef<[u8]>,
         mod_revision: i64,
     ) -> Result<Reply, ClientError> {
-        let put = PutRequest::new(key, value);
-        let key = put.key.clone();
+        let (key, value) = (key.as_ref(), value.as_ref());
         // The HTTP API has no put that keeps a lease without naming it. So first assume that there is none.
-        let has_no_lease = Compare::new(&key, CompareResult::Equal, TargetUnion::Lease(0));
-        let mut txn = if_unchanged(&key, mod_revision, put.clone().into());
-        txn.compare.push(has_no_lease);
-        let mut reply = self.txn(txn).await?;
-        if let Some(&KeyValue { lease, .. }) = found(&reply).filter(|kv| kv.mod_revision == mod_revision) {
+        let has_no_lease = Compare::new(key, CompareResult::Equal, TargetUnion::Lease(0));
+        let put = if_unchanged(key, mod_revision, txn::put(key, value));
+        let mut reply = self.txn(put.when([has_no_lease])).await?;
+        let unchanged = reply.found().find(|kv| kv.mod_revision == mod_revision);
+        if let Some(lease) = unchanged.and_then(KeyValue::lease_id) {
             // Only a put changes a key's lease, so the comparison of `mod_revision` covers the lease too.
-            reply = self.txn(if_unchanged(&key, mod_revision, PutRequest { lease, ..put }.into())).await?;
+            reply = self.txn(if_unchanged(key, mod_revision, txn::put_with_lease(key, value, lease))).await?;
         }
         unless_conflict(reply, key, mod_revision)
     }
@@ -74,34 +71,23 @@ impl KvClient {
         key: impl AsRef<[u8]>,
         mod_revision: i64,
     ) -> Result<Deleted, ClientError> {
-        let delete = DeleteRangeRequest::from(KeyRange::key(key));
-        let key = delete.key.clone();
-        let reply = self.txn(if_unchanged(&key, mod_revision, delete.into())).await?;
+        let key = key.as_ref();
+        let reply = self.txn(if_unchanged(key, mod_revision, txn::delete(key))).await?;
         unless_conflict(reply, key, mod_revision).map(|reply| Deleted::of(&reply))
     }
 }
 
 /// Returns a transaction that runs `write` if `key` has `mod_revision`. Otherwise it reads the key, without
 /// the value, which may be too large for a reply.
-fn if_unchanged(key: &[u8], mod_revision: i64, write: RequestOp) -> TxnRequest {
-    TxnRequest {
-        compare: vec![Compare::new(key, CompareResult::Equal, TargetUnion::ModRevision(mod_revision))],
-        success: vec![write],
-        failure: vec![RangeRequest { keys_only: true, ..RangeRequest::get(key) }.into()],
-    }
+fn if_unchanged(key: &[u8], mod_revision: i64, write: RequestOp) -> Txn {
+    let read = RangeRequest { keys_only: true, ..RangeRequest::get(key) };
+    Txn::new().when([txn::is_unchanged(key, mod_revision)]).then([write]).otherwise([read.into()])
 }
 
-/// Returns the key that a transaction of [`if_unchanged`] has read instead of writing it.
-fn found(reply: &Reply) -> Option<&KeyValue> {
-    match &reply.responses().first()?.response {
-        Some(Response::ResponseRange(range)) => range.kvs.first(),
-        _ => None,
-    }
-}
-
-fn unless_conflict(reply: Reply, key: Bytes, expected: i64) -> Result<Reply, ClientError> {
+fn unless_conflict(reply: Reply, key: &[u8], expected: i64) -> Result<Reply, ClientError> {
     if reply.succeeded() {
         return Ok(reply);
     }
-    Err(ClientError::Conflict { key, expected, found: found(&reply).map_or(0, |kv| kv.mod_revision) })
+    let found = reply.found().next().map_or(0, |kv| kv.mod_revision);
+    Err(ClientError::Conflict { key: Bytes::copy_from_slice(key), expected, found })
 }

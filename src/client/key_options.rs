@@ -1,8 +1,9 @@
 //! Counts of keys, and previous values.
 
 use aspen_model::response_op::Response;
-use aspen_model::{DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use aspen_model::{DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp};
 
+use crate::txn::Txn;
 use crate::{ClientError, KvClient};
 
 impl KvClient {
@@ -55,7 +56,7 @@ impl KvClient {
 
     /// Runs a put or a delete of one key, and returns the previous value from its reply.
     async fn previous_of(&self, op: RequestOp) -> Result<Option<KeyValue>, ClientError> {
-        let reply = self.txn(TxnRequest { success: vec![op], ..TxnRequest::default() }).await?;
+        let reply = self.txn(Txn::new().then([op])).await?;
         Ok(match reply.responses().first().and_then(|op| op.response.as_ref()) {
             Some(Response::ResponsePut(put)) => put.prev_kv.clone(),
             Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs.first().cloned(),

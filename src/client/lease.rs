@@ -14,9 +14,7 @@ mod renewal;
 use std::time::Duration;
 
 use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
-use aspen_model::{
-    Compare, Event, EventType, KeyRange, KeyValue, PutRequest, Reply, Revision, TxnRequest, code,
-};
+use aspen_model::{Compare, Event, EventType, KeyRange, KeyValue, Reply, Revision, code};
 use bytes::Bytes;
 use hyper::Method;
 
@@ -26,6 +24,7 @@ pub use self::lock::Lock;
 pub use self::owned::Revocations;
 pub use self::registration::Registration;
 use super::request::{Call, Repeat};
+use super::txn::{self, Txn};
 use super::{ClientError, KvClient, Watch, to_json};
 
 /// A lease renewal that gets no answer is sent to the same addresses again, until at least this many attempts
@@ -123,10 +122,10 @@ impl KvClient {
     pub async fn put_with_ttl(
         &self,
         key: impl AsRef<[u8]>,
-        value: impl Into<Bytes>,
+        value: impl AsRef<[u8]>,
         ttl_s: u64,
     ) -> Result<(Reply, LeaseForm), ClientError> {
-        self.put_with_ttl_if(Vec::new(), key, value, ttl_s).await
+        self.put_with_ttl_if([], key, value, ttl_s).await
     }
 
     /// Like [`KvClient::put_with_ttl`], but sets the key only if all comparisons are true.
@@ -136,13 +135,13 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn put_with_ttl_if(
         &self,
-        compare: Vec<Compare>,
+        compare: impl IntoIterator<Item = Compare>,
         key: impl AsRef<[u8]>,
-        value: impl Into<Bytes>,
+        value: impl AsRef<[u8]>,
         ttl_s: u64,
     ) -> Result<(Reply, LeaseForm), ClientError> {
         let granted = self.grant_lease(ttl_s, None).await?;
-        let result = self.txn(TxnRequest { compare, ..leased_put(key.as_ref(), value, granted.lease) }).await;
+        let result = self.txn(leased_put(key, value, granted.lease).when(compare)).await;
         // Revoke the lease only if the put was definitely refused. If its outcome is unknown, revoking might
         // delete the key. If the cluster is unavailable, revoking would only wait for it.
         let is_refused = match &result {
@@ -251,9 +250,8 @@ async fn watch_until_end(mut watch: Watch, is_same: impl Fn(&KeyValue) -> bool) 
 }
 
 /// Returns a transaction that sets `key`, and attaches it to `lease`.
-fn leased_put(key: &[u8], value: impl Into<Bytes>, lease: u64) -> TxnRequest {
-    let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key, value) };
-    TxnRequest { success: vec![put.into()], ..TxnRequest::default() }
+fn leased_put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: u64) -> Txn {
+    Txn::new().then([txn::put_with_lease(key, value, lease)])
 }
 
 /// Returns a check that a key is still the one that was created at the revision `created`.

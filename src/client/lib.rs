@@ -52,7 +52,7 @@
 //! /// One copy at a time runs the job. If it loses the leadership, it stops the job and campaigns again.
 //! async fn lead(client: &KvClient, name: &str) -> Result<Infallible, ClientError> {
 //!     loop {
-//!         let leadership = client.campaign("/app/leader", name.to_owned(), TTL_S).await?;
+//!         let leadership = client.campaign("/app/leader", name, TTL_S).await?;
 //!         tokio::select! {
 //!             reason = leadership.lost() => println!("no longer the leader: {reason}"),
 //!             Err(error) = report(&leadership, name) => println!("the job has failed: {error}"),
@@ -152,6 +152,7 @@ mod tests;
 pub mod text;
 pub mod tls;
 pub mod token;
+pub mod txn;
 #[doc(hidden)]
 #[cfg(unix)]
 pub mod unix_socket;

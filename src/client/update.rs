@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{Compare, KeyValue, PutRequest, TxnRequest};
+use aspen_model::KeyValue;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::request::Deadline;
+use super::txn::{self, Txn};
 use super::{ClientError, KvClient};
 
 /// Pause after the first failed comparison, which is about the time of one write. It doubles with each
@@ -49,7 +49,7 @@ impl KvClient {
     /// See [`ClientError`]. If the [outcome is unknown](ClientError::is_outcome_unknown), the change may have
     /// been applied once, and calling again may apply it twice. The same holds for a cancelled call. If the
     /// key keeps changing for the client's whole timeout, the error is [`ClientError::Contended`].
-    pub async fn update<V: Into<Bytes>>(
+    pub async fn update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
@@ -59,7 +59,9 @@ impl KvClient {
         let mut pauses = pauses();
         while !deadline.has_passed() {
             let old = self.get(&key).await?;
-            let Some(value) = change(old.as_ref().map(|kv| &*kv.value)).map(Into::into) else {
+            let Some(value) =
+                change(old.as_ref().map(|kv| &*kv.value)).map(|value| Bytes::copy_from_slice(value.as_ref()))
+            else {
                 return Ok(None);
             };
             // A key that does not exist compares as changed at revision 0.
@@ -75,11 +77,9 @@ impl KvClient {
     /// Writes the value and the lease of `kv`, unless the key has changed since `kv.mod_revision`. Returns
     /// the key as it was written.
     async fn swap(&self, kv: KeyValue) -> Result<Option<KeyValue>, ClientError> {
-        let is_unchanged =
-            Compare::new(&kv.key, CompareResult::Equal, TargetUnion::ModRevision(kv.mod_revision));
-        let put = PutRequest { lease: kv.lease, ..PutRequest::new(&kv.key, kv.value.clone()) };
-        let txn = TxnRequest { compare: vec![is_unchanged], success: vec![put.into()], failure: Vec::new() };
-        let reply = self.txn(txn).await?;
+        let put = txn::put_with_lease(&kv.key, &kv.value, kv.lease.cast_unsigned());
+        let swap = Txn::new().when([txn::is_unchanged(&kv.key, kv.mod_revision)]).then([put]);
+        let reply = self.txn(swap).await?;
         let create_revision = if kv.version == 0 { reply.revision } else { kv.create_revision };
         let written =
             KeyValue { create_revision, mod_revision: reply.revision, version: kv.version + 1, ..kv };

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use aspen_model::json::WriteForm;
 use aspen_model::request::Op;
-use aspen_model::{PutRequest, RangeRequest, Reply, Request, Revision, TxnRequest, code, next_key, signed};
+use aspen_model::{RangeRequest, Reply, Request, Revision, TxnRequest, code, next_key, signed};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
 use crate::request::{Call, Deadline, Pending, Repeat};
 use crate::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionSlot};
+use crate::txn::{self, Txn};
 use crate::{ClientError, Decoded, ENCODING, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
 /// Maximum number of retries of a write that is refused with `session_expired`. The cluster recognizes
@@ -27,7 +28,7 @@ impl KvClient {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Reply, ClientError> {
         self.set_multi([(key, value)]).await
     }
 
@@ -37,21 +38,22 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn set_multi(
         &self,
-        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl Into<Bytes>)>,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
     ) -> Result<Reply, ClientError> {
-        let puts = pairs.into_iter().map(|(key, value)| PutRequest::new(key, value).into());
-        self.txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() }).await
+        self.txn(Txn::new().then(pairs.into_iter().map(|(key, value)| txn::put(key, value)))).await
     }
 
     /// Runs a transaction: evaluates its comparisons, and then runs one of its two lists of operations.
+    /// A false comparison is no error, so check [`Reply::succeeded`]. `txn` is a [`Txn`], or etcd's
+    /// [`TxnRequest`].
     ///
     /// If any put or delete has `prev_kv`, all of them return their previous values, and need permission to
     /// read their keys. [`Self::get_and_put`] lists the errors that this adds.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn txn(&self, txn: TxnRequest) -> Result<Reply, ClientError> {
-        self.write(Request::new(txn), Deadline::after(self.inner.timeout)).await
+    pub async fn txn(&self, txn: impl Into<TxnRequest>) -> Result<Reply, ClientError> {
+        self.write(Request::new(txn.into()), Deadline::after(self.inner.timeout)).await
     }
 
     /// Compacts the history, so that `revision` becomes the oldest readable revision. Does nothing if the

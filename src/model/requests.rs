@@ -9,9 +9,10 @@ use super::range::{copy, validate_key};
 use super::reply::Outcome;
 use super::request::Op;
 use super::request_op::Request as OneOf;
+use super::response_op::Response;
 use super::written::{Conflicting, Written};
 use super::{
-    Admission, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, KeyRange, KvError,
+    Admission, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, KeyRange, KeyValue, KvError,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, Reply, ReplyShare, Request, RequestOp,
     ResponseOp, Revision, Session, TxnRequest, limits,
 };
@@ -426,6 +427,15 @@ impl Reply {
             Some(Outcome::Txn(txn)) => &txn.responses,
             _ => &[],
         }
+    }
+
+    /// Returns the keys that the reads of a transaction have found, in the order of those reads. A key that
+    /// does not exist is left out.
+    pub fn found(&self) -> impl Iterator<Item = &KeyValue> {
+        self.responses().iter().flat_map(|op| match &op.response {
+            Some(Response::ResponseRange(range)) => range.kvs.as_slice(),
+            _ => &[],
+        })
     }
 
     /// Whether every comparison was true. It is also true if the request had no comparisons.

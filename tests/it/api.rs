@@ -6,6 +6,7 @@ mod conditional_writes;
 mod connections;
 mod discovery;
 mod etcd_clients;
+mod everyday_calls;
 mod key_options;
 mod large_requests;
 mod leases_and_locks;

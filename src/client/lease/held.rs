@@ -50,12 +50,12 @@ impl KvClient {
     pub async fn hold_or_resume(
         &self,
         name: &[u8],
-        value: &Bytes,
+        value: &[u8],
         ttl_s: u64,
         lease: &mut Option<u64>,
         give_up: impl Future<Output = ()>,
     ) -> Result<Result<Held, KeyValue>, ClientError> {
-        let mut held = Box::pin(self.enqueue(name, value.clone(), ttl_s, lease)).await?;
+        let mut held = Box::pin(self.enqueue(name, value, ttl_s, lease)).await?;
         let own = held.key.clone();
         let other_holder = async {
             give_up.await;
@@ -86,7 +86,7 @@ impl KvClient {
     async fn enqueue(
         &self,
         name: &[u8],
-        value: Bytes,
+        value: &[u8],
         ttl_s: u64,
         id: &mut Option<u64>,
     ) -> Result<Held, ClientError> {

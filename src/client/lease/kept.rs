@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use aspen_model::Reply;
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -109,8 +108,8 @@ impl Lease {
     ///
     /// # Errors
     /// See [`ClientError`]. The code is `lease_not_found` if the lease has ended.
-    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        let result = self.client.txn(leased_put(key.as_ref(), value, self.id)).await;
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Reply, ClientError> {
+        let result = self.client.txn(leased_put(key, value, self.id)).await;
         match result {
             Err(error) if super::is_lease_gone(&error) => Err(self.lose(error)),
             result => result,

@@ -3,13 +3,14 @@
 use std::future::{pending, ready};
 
 use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{Compare, KeyValue, PutRequest, Reply, RequestOp, Revision, TxnRequest};
+use aspen_model::{Compare, KeyValue, Reply, RequestOp, Revision};
 use bytes::Bytes;
 
 use super::held::Held;
 use super::kept::Lease;
 use super::owned::OwnedLease;
-use super::{RETRY_PAUSE, created_at, is_lease_gone, leased_put};
+use super::{RETRY_PAUSE, created_at, is_lease_gone};
+use crate::txn::{self, Txn};
 use crate::{ClientError, KvClient};
 
 /// A restore gives each key a `mod_revision` at least this far above every earlier revision, and keeps its
@@ -69,7 +70,7 @@ impl KvClient {
     /// See [`ClientError`]. The wait fails after a disaster recovery of the cluster. An outage is an error
     /// only if the client has never reached the cluster, because its addresses may then be wrong.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Lock, ClientError> {
-        self.campaign(name, Bytes::new(), ttl_s).await
+        self.campaign(name, "", ttl_s).await
     }
 
     /// Waits until this client leads the election `name`. An election is a [lock](KvClient::lock) with a
@@ -94,14 +95,14 @@ impl KvClient {
     pub async fn campaign(
         &self,
         name: impl AsRef<[u8]>,
-        value: impl Into<Bytes>,
+        value: impl AsRef<[u8]>,
         ttl_s: u64,
     ) -> Result<Lock, ClientError> {
-        let (name, value) = (name.as_ref(), value.into());
+        let (name, value) = (name.as_ref(), value.as_ref());
         loop {
             let mut lease = OwnedLease::new(self, None);
             let held = loop {
-                match self.hold_or_resume(name, &value, ttl_s, &mut lease.id, pending()).await {
+                match self.hold_or_resume(name, value, ttl_s, &mut lease.id, pending()).await {
                     Ok(held) => break held.expect("the wait is never given up"),
                     Err(error) if self.tries_again_after(&error, lease.id) => {}
                     Err(error) => return Err(error),
@@ -121,10 +122,10 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. Unlike [`KvClient::lock`], this does not wait through an outage.
     pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Option<Lock>, ClientError> {
-        let (name, value) = (name.as_ref(), Bytes::new());
+        let name = name.as_ref();
         loop {
             let mut lease = OwnedLease::new(self, None);
-            let tried = self.hold_or_resume(name, &value, ttl_s, &mut lease.id, ready(()));
+            let tried = self.hold_or_resume(name, b"", ttl_s, &mut lease.id, ready(()));
             // The calls that take a free lock wait through an outage. Any other fails first, with its reason.
             let limit = self.inner.timeout.saturating_mul(2);
             let late = |_| self.unanswered(limit, "the cluster did not confirm that the lock is free");
@@ -178,8 +179,8 @@ impl Lock {
     ///
     /// # Errors
     /// Those of [`Lock::write`].
-    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        self.write(vec![PutRequest::new(key, value).into()]).await
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Reply, ClientError> {
+        self.write([txn::put(key, value)]).await
     }
 
     /// Runs several operations at one revision, but only if this client still holds the lock at that
@@ -187,10 +188,9 @@ impl Lock {
     ///
     /// ```no_run
     /// # async fn example(lock: aspen_client::Lock) -> Result<(), aspen_client::ClientError> {
-    /// use aspen_model::{DeleteRangeRequest, KeyRange, PutRequest};
+    /// use aspen_client::txn;
     ///
-    /// let take = DeleteRangeRequest::from(KeyRange::key("/app/queued/17"));
-    /// lock.write(vec![take.into(), PutRequest::new("/app/done/17", "ok").into()]).await?;
+    /// lock.write([txn::delete("/app/queued/17"), txn::put("/app/done/17", "ok")]).await?;
     /// # Ok(()) }
     /// ```
     ///
@@ -199,9 +199,8 @@ impl Lock {
     /// [`ClientError::OutOfQueue`] if the lock is lost, in which case nothing was written. That error counts
     /// as an [outage](ClientError::is_outage), but only acquiring the lock again helps. For the others, see
     /// [`ClientError`].
-    pub async fn write(&self, operations: Vec<RequestOp>) -> Result<Reply, ClientError> {
-        let txn = TxnRequest { compare: self.fence(), success: operations, failure: Vec::new() };
-        let reply = self.lease.client.txn(txn).await?;
+    pub async fn write(&self, operations: impl IntoIterator<Item = RequestOp>) -> Result<Reply, ClientError> {
+        let reply = self.lease.client.txn(Txn::new().when(self.fence()).then(operations)).await?;
         if reply.succeeded() { Ok(reply) } else { Err(self.lease.lose(self.out_of_queue())) }
     }
 
@@ -210,8 +209,8 @@ impl Lock {
     ///
     /// # Errors
     /// Those of [`Lock::write`].
-    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        self.write(leased_put(&self.key, value, self.lease.id()).success).await
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Reply, ClientError> {
+        self.write([txn::put_with_lease(&self.key, value, self.lease.id())]).await
     }
 
     /// Waits until the lock is lost or may soon be, and returns the reason. The lock is kept whether or not

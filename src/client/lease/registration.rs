@@ -83,10 +83,10 @@ impl KvClient {
     pub async fn register(
         &self,
         key: impl AsRef<[u8]>,
-        value: impl Into<Bytes>,
+        value: impl AsRef<[u8]>,
         ttl_s: u64,
     ) -> Result<Registration, ClientError> {
-        let (key, value) = (Bytes::copy_from_slice(key.as_ref()), value.into());
+        let (key, value) = (Bytes::copy_from_slice(key.as_ref()), Bytes::copy_from_slice(value.as_ref()));
         let lease = OwnedLease::new(self, None);
         let mut registrant = Registrant { client: self.clone(), key, value, ttl_s, lease };
         let entered = Box::pin(registrant.enter()).await?;
@@ -149,7 +149,7 @@ impl Registrant {
     /// Keeps a lease that has survived, so that readers never see the key disappear needlessly.
     async fn enter_once(&mut self) -> Result<(Renewal, Revision), ClientError> {
         let renewal = Renewal::resume_or_grant(&self.client, self.ttl_s, &mut self.lease.id).await?;
-        let put = self.client.txn(leased_put(&self.key, self.value.clone(), renewal.id)).await?;
+        let put = self.client.txn(leased_put(&self.key, &self.value, renewal.id)).await?;
         // The key may be older than this put, for example if the process has restarted.
         let found = self.client.get(&self.key).await?;
         Ok((renewal, found.map_or(put.revision, |kv| kv.create_revision).into()))

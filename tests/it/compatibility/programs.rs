@@ -1,6 +1,7 @@
 //! The last release's example programs still compile. Nothing calls them, so they are not linked.
 
 #![allow(dead_code, reason = "the programs are only type-checked")]
+#![allow(clippy::unnecessary_to_owned, reason = "the release needed owned values")]
 
 #[rustfmt::skip]
 #[path = "../../fixtures/baseline/programs/client.rs"]

@@ -244,9 +244,11 @@ fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
     assert!(front_page.contains(service), "the crate's front page differs from examples/service.rs");
     assert!(read("docs/client.md").contains(service), "docs/client.md differs from examples/service.rs");
     // The examples in doc comments are compiled as doctests.
-    let of_locks = read("src/client/lease/lock.rs").replace("/// ", "");
-    let of_json = read("src/client/json.rs").replace("    /// ", "");
-    let examples = read("examples/hello.rs") + &read("examples/watch.rs") + service + &of_locks + &of_json;
+    let of_calls = ["json", "lease/lock", "txn"].map(|name| read(&format!("src/client/{name}.rs"))).concat();
+    let of_calls = ["    /// ", "    ///", "/// ", "//! ", "//!"]
+        .iter()
+        .fold(of_calls, |text, marker| text.replace(marker, ""));
+    let examples = read("examples/hello.rs") + &read("examples/watch.rs") + &front_page + &of_calls;
     let of_node =
         ["examples/embedded.rs", "src/embedded/bootstrap.rs", "src/embedded/testing.rs"].map(read).concat();
     let examples = examples + &of_node.replace("//! ", "").replace("//!", "");
