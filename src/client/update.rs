@@ -54,20 +54,41 @@ impl KvClient {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<KeyValue>, ClientError> {
+        Ok(self.try_update(key, |old| change(old).ok_or(())).await?.ok())
+    }
+
+    /// Like [`Self::update`], for a function that can fail. If `change` fails, nothing is written, and the
+    /// inner result is its error.
+    ///
+    /// ```no_run
+    /// # async fn example(client: aspen_client::KvClient) -> Result<(), Box<dyn std::error::Error>> {
+    /// let double = |old: Option<&[u8]>| {
+    ///     serde_json::from_slice::<u64>(old.unwrap_or(b"1")).map(|limit| (limit * 2).to_string())
+    /// };
+    /// let written = client.try_update("/app/limit", double).await??;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Self::update`].
+    pub async fn try_update<V: AsRef<[u8]>, E>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<&[u8]>) -> Result<V, E>,
+    ) -> Result<Result<KeyValue, E>, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let deadline = Deadline::after(self.inner.timeout);
         let mut pauses = pauses();
         while !deadline.has_passed() {
             let old = self.get(&key).await?;
-            let Some(value) =
-                change(old.as_ref().map(|kv| &*kv.value)).map(|value| Bytes::copy_from_slice(value.as_ref()))
-            else {
-                return Ok(None);
+            let value = match change(old.as_ref().map(|kv| &*kv.value)) {
+                Ok(value) => Bytes::copy_from_slice(value.as_ref()),
+                Err(error) => return Ok(Err(error)),
             };
             // A key that does not exist compares as changed at revision 0.
             let new = KeyValue { key: key.clone(), value, ..old.unwrap_or_default() };
             if let Some(written) = self.swap(new).await? {
-                return Ok(Some(written));
+                return Ok(Ok(written));
             }
             tokio::time::sleep(pauses.next().expect("the pauses have no end")).await;
         }

@@ -106,6 +106,13 @@ async fn update_retries_a_failed_comparison_but_no_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn update_whose_function_fails_returns_that_error_and_writes_nothing() {
+    let node = FakeNode::start([found(2)]).await;
+    let updated = client(&[node.address]).try_update("a", |_| Err::<&str, _>("it is no number")).await;
+    assert_eq!((updated.unwrap(), node.requests().len()), (Err("it is no number"), 1));
+}
+
+#[tokio::test]
 async fn update_of_a_key_that_keeps_changing_backs_off_and_ends() {
     // This is both an empty page and a failed comparison.
     let answer = json!({"revision": 3, "kvs": [], "more": false, "succeeded": false, "results": [], "replayed": false});
