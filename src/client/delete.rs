@@ -27,15 +27,22 @@ impl KvClient {
     /// [`limits::DELETE_CEILING_KEYS`], or if a disk has no space for it. Each write has its own timeout.
     ///
     /// # Errors
-    /// See [`ClientError`]. After some of several writes, the error is [`ClientError::PartlyDeleted`].
+    ///
+    /// [`ClientError::EmptyPrefix`] if the prefix is empty. To delete every key, pass [`KeyRange::all`] to
+    /// [`Self::delete_range`]. After some of several writes, the error is [`ClientError::PartlyDeleted`]. For
+    /// the others, see [`ClientError`].
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Deleted, ClientError> {
+        if prefix.as_ref().is_empty() {
+            return Err(ClientError::EmptyPrefix);
+        }
         self.delete_range(KeyRange::prefix(prefix)).await
     }
 
-    /// Deletes the keys of a range. Like [`Self::delete_prefix`], it may need several writes.
+    /// Deletes the keys of a range. Like [`Self::delete_prefix`], it may need several writes. It refuses no
+    /// range, and the range of an empty prefix is [`KeyRange::all`].
     ///
     /// # Errors
-    /// Those of [`Self::delete_prefix`].
+    /// See [`ClientError`]. After some of several writes, the error is [`ClientError::PartlyDeleted`].
     pub async fn delete_range(&self, range: KeyRange) -> Result<Deleted, ClientError> {
         match self.delete_at_once(range.clone()).await {
             Err(error) if is_refusal(&error, code::DELETES_TOO_MUCH) => {}

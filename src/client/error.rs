@@ -185,6 +185,12 @@ pub enum ClientError {
         /// Why the next write failed.
         source: Box<ClientError>,
     },
+    /// A delete has an empty prefix, which probably comes from a missing setting. Nothing was sent.
+    #[error("the prefix is empty, so this would delete every key; nothing was changed")]
+    EmptyPrefix,
+    /// A lock or an election has an empty name. Nothing was sent.
+    #[error("the name is empty, so this would wait for every key that begins with /")]
+    EmptyName,
     /// A value cannot be converted from or to JSON.
     #[error(transparent)]
     Json(#[from] JsonError),
@@ -234,6 +240,8 @@ impl ClientError {
             | Self::OutOfQueue { .. }
             | Self::Conflict { .. }
             | Self::Contended { .. }
+            | Self::EmptyPrefix
+            | Self::EmptyName
             | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => None,
@@ -254,6 +262,8 @@ impl ClientError {
             Self::OutOfQueue { .. } => code::OUT_OF_QUEUE,
             Self::Conflict { .. } => code::CONFLICT,
             Self::Contended { .. } => code::CONTENDED,
+            Self::EmptyPrefix => code::EMPTY_PREFIX,
+            Self::EmptyName => code::EMPTY_NAME,
             Self::Json(_) => code::BAD_JSON_VALUE,
             Self::Form(error) => error.code(),
             Self::Invalid(error) => error.code(),
@@ -322,6 +332,8 @@ impl ClientError {
             Self::OutOfQueue { .. } => "try again, with a longer TTL if the cluster is slow",
             Self::Conflict { .. } => "read the key, and decide again whether to write it",
             Self::Contended { .. } => "try again in a moment",
+            Self::EmptyPrefix => "to delete every key, call `delete_range(KeyRange::all())`",
+            Self::EmptyName => "pass a name",
             Self::Json(error) => error.action(),
             Self::Form(error) => error.action(),
             Self::Invalid(error) => error.action(),
@@ -341,7 +353,12 @@ impl ClientError {
             | Self::Contended { .. } => true,
             Self::Refused { error, .. } => crate::codes::is_unavailable(&error.code),
             Self::PartlyDeleted { source, .. } => source.is_unavailable(),
-            Self::Conflict { .. } | Self::Json(_) | Self::Form(_) | Self::Invalid(_) => false,
+            Self::Conflict { .. }
+            | Self::EmptyPrefix
+            | Self::EmptyName
+            | Self::Json(_)
+            | Self::Form(_)
+            | Self::Invalid(_) => false,
         }
     }
 
@@ -404,6 +421,8 @@ impl ClientError {
             | Self::OutOfQueue { .. }
             | Self::Conflict { .. }
             | Self::Contended { .. }
+            | Self::EmptyPrefix
+            | Self::EmptyName
             | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => {}

@@ -510,6 +510,23 @@ fn granted(ttl_s: u64) -> Act {
 }
 
 #[tokio::test]
+async fn empty_prefix_or_name_that_would_delete_or_block_everything_is_refused_unsent() {
+    let node = FakeNode::start([written(2)]).await;
+    let client = client(&[node.address]);
+    for (error, expected) in [
+        (client.delete_prefix("").await.unwrap_err(), code::EMPTY_PREFIX),
+        (client.txn(txn::Txn::new().then([txn::delete_prefix("")])).await.unwrap_err(), "empty_key"),
+        (client.lock("", 10).await.unwrap_err(), code::EMPTY_NAME),
+        (client.try_lock("", 10).await.unwrap_err(), code::EMPTY_NAME),
+        (client.campaign("", "a", 10).await.unwrap_err(), code::EMPTY_NAME),
+    ] {
+        assert_eq!((error.code(), error.is_outage(), error.is_outcome_unknown()), (expected, false, false));
+    }
+    assert_eq!(node.requests().len(), 0);
+    client.delete_range(KeyRange::all()).await.unwrap();
+}
+
+#[tokio::test]
 async fn longest_timeout_and_time_to_live_overflow_no_clock() {
     let node = FakeNode::start([written(2), written(3), granted(u64::MAX)]).await;
     let client = client_within(&[node.address], Duration::MAX);

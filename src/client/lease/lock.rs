@@ -68,7 +68,8 @@ impl KvClient {
     /// # Errors
     ///
     /// See [`ClientError`]. The wait fails after a disaster recovery of the cluster. An outage is an error
-    /// only if the client has never reached the cluster, because its addresses may then be wrong.
+    /// only if the client has never reached the cluster, because its addresses may then be wrong. An empty name
+    /// is refused with [`ClientError::EmptyName`].
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Lock, ClientError> {
         self.campaign(name, "", ttl_s).await
     }
@@ -98,7 +99,7 @@ impl KvClient {
         value: impl AsRef<[u8]>,
         ttl_s: u64,
     ) -> Result<Lock, ClientError> {
-        let (name, value) = (name.as_ref(), value.as_ref());
+        let (name, value) = (checked_name(name.as_ref())?, value.as_ref());
         loop {
             let mut lease = OwnedLease::new(self, None);
             let held = loop {
@@ -122,7 +123,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. Unlike [`KvClient::lock`], this does not wait through an outage.
     pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Option<Lock>, ClientError> {
-        let name = name.as_ref();
+        let name = checked_name(name.as_ref())?;
         loop {
             let mut lease = OwnedLease::new(self, None);
             let tried = self.hold_or_resume(name, b"", ttl_s, &mut lease.id, ready(()));
@@ -146,6 +147,11 @@ impl KvClient {
         let lease = Lease::keep(renewal, self.clone().loss_of(key.clone(), is_same));
         (modified < restored_from(created)).then_some(Lock { lease, key, token: created })
     }
+}
+
+/// Refuses the empty name, whose queue would be all keys that begin with a slash.
+pub(super) fn checked_name(name: &[u8]) -> Result<&[u8], ClientError> {
+    if name.is_empty() { Err(ClientError::EmptyName) } else { Ok(name) }
 }
 
 /// The lowest `mod_revision` that a restore can give to a key that was created at `created`.
