@@ -39,7 +39,8 @@ impl Outage {
         terminal: &mut Terminal<'_>,
         error: ClientError,
     ) -> Result<(), ClientError> {
-        if self.has_timeout || !error.is_outage() {
+        // A waiter that has lost its place in a lock's queue joins the queue again.
+        if self.has_timeout || !(error.is_outage() || matches!(error, ClientError::OutOfQueue { .. })) {
             return Err(error);
         }
         if std::mem::replace(&mut self.failed_at, Instant::now()).elapsed() > OUTAGE_GAP {
