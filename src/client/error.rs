@@ -152,6 +152,14 @@ pub enum ClientError {
         /// The deleted key, with which this client held or awaited the lock or leadership.
         key: Bytes,
     },
+    /// A [`Lease`](crate::Lease) or a [`Lock`](crate::Lock) was not renewed in time, because of an outage.
+    /// It stays lost when the outage ends. The error's [code](Self::code) is that of `source`.
+    #[error("the lease is lost: {source}")]
+    #[non_exhaustive]
+    Lost {
+        /// Why the lease was not renewed.
+        source: Box<ClientError>,
+    },
     /// A conditional write found its key in another state than the caller expected. Nothing was written.
     #[error("the key {} {}", crate::printable::bytes(.key), conflict(*.expected, *.found))]
     #[non_exhaustive]
@@ -238,6 +246,7 @@ impl ClientError {
             Self::Busy { .. }
             | Self::BrokenOff { .. }
             | Self::OutOfQueue { .. }
+            | Self::Lost { .. }
             | Self::Conflict { .. }
             | Self::Contended { .. }
             | Self::EmptyPrefix
@@ -253,7 +262,7 @@ impl ClientError {
     pub fn code(&self) -> &str {
         match self {
             Self::Refused { error, .. } => &error.code,
-            Self::PartlyDeleted { source, .. } => source.code(),
+            Self::PartlyDeleted { source, .. } | Self::Lost { source } => source.code(),
             Self::Unreachable { .. } => code::UNREACHABLE_CLUSTER,
             Self::OtherCluster { .. } => OTHER_CLUSTER,
             Self::NotUnderstood { .. } => code::NOT_UNDERSTOOD,
@@ -330,6 +339,7 @@ impl ClientError {
             Self::Busy { .. } => "send fewer concurrent writes, or raise the timeout",
             Self::BrokenOff { .. } => "try again, and check the node's log for the cause",
             Self::OutOfQueue { .. } => "try again, with a longer TTL if the cluster is slow",
+            Self::Lost { .. } => "stop the work, drop the lock or the lease, and get a new one",
             Self::Conflict { .. } => "read the key, and decide again whether to write it",
             Self::Contended { .. } => "try again in a moment",
             Self::EmptyPrefix => "to delete every key, call `delete_range(KeyRange::all())`",
@@ -350,6 +360,7 @@ impl ClientError {
             | Self::Busy { .. }
             | Self::BrokenOff { .. }
             | Self::OutOfQueue { .. }
+            | Self::Lost { .. }
             | Self::Contended { .. } => true,
             Self::Refused { error, .. } => crate::codes::is_unavailable(&error.code),
             Self::PartlyDeleted { source, .. } => source.is_unavailable(),
@@ -364,7 +375,7 @@ impl ClientError {
 
     /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been
     /// replaced by another cluster. Nor does it help the client of an embedded node that was removed, which
-    /// reaches no other member.
+    /// reaches no other member. Nor does it bring back a lock or a lease that is lost.
     ///
     /// It is also an outage if another cluster answers that does not know the client's token. That is how a
     /// rebuilt cluster answers until its backup is restored.
@@ -376,7 +387,8 @@ impl ClientError {
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
         let is_rebuilding =
             matches!(self, Self::Refused { error, .. } if error.details.contains_key(OTHER_CLUSTER));
-        is_rebuilding || self.is_unavailable() && !is_replaced && !self.is_permanent()
+        let is_lost = matches!(self, Self::OutOfQueue { .. } | Self::Lost { .. });
+        is_rebuilding || self.is_unavailable() && !is_replaced && !is_lost && !self.is_permanent()
     }
 
     /// Whether the client will never reach its cluster again: the cluster was recovered, or the client's only
@@ -419,6 +431,7 @@ impl ClientError {
             | Self::PartlyDeleted { .. }
             | Self::BrokenOff { .. }
             | Self::OutOfQueue { .. }
+            | Self::Lost { .. }
             | Self::Conflict { .. }
             | Self::Contended { .. }
             | Self::EmptyPrefix

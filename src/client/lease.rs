@@ -158,7 +158,8 @@ impl KvClient {
     /// call has got so far. If the client has never reached the cluster, its addresses may be wrong, so it
     /// does not wait.
     fn tries_again_after(&self, error: &ClientError, lease: Option<u64>) -> bool {
-        is_lease_gone(error) || error.is_passing() && (lease.is_some() || self.seen() > Revision(0))
+        let must_begin_again = [code::LEASE_NOT_FOUND, code::OUT_OF_QUEUE].contains(&error.code());
+        must_begin_again || error.is_passing() && (lease.is_some() || self.seen() > Revision(0))
     }
 
     /// Waits until `key` is deleted, or `is_same` no longer recognizes it. One watch stays open for the whole

@@ -544,7 +544,7 @@ async fn lock_is_not_held_by_a_client_whose_own_key_is_gone() {
         .await
         .err()
         .expect("its lease has ended");
-    assert_eq!(error.code(), "out_of_queue", "{error}");
+    assert_eq!((error.code(), error.is_outage()), (code::OUT_OF_QUEUE, false), "{error}");
     assert!(error.to_string().contains("lock/7"), "{error}");
 }
 

@@ -126,7 +126,8 @@ impl Lease {
     ///   live. The code is then `lease_not_found`.
     /// - After a disaster recovery of the cluster, the reason is [`ClientError::OtherCluster`].
     ///
-    /// A lost lease is no longer renewed, and every later call returns the same reason.
+    /// A lost lease is no longer renewed, and every later call returns the same reason. That reason is never
+    /// an [outage](ClientError::is_outage), because only a new lease helps.
     pub async fn lost(&self) -> ClientError {
         let mut changes = self.state.subscribe();
         loop {
@@ -178,6 +179,11 @@ impl Lease {
 
 /// Replaces the state, unless the lease is already lost.
 fn publish(state: &State, new: Result<Moment, ClientError>) {
+    // A loss is final, so its reason must not tell the holder that waiting may help.
+    let new = match new {
+        Err(error) if error.is_outage() => Err(ClientError::Lost { source: Box::new(error) }),
+        new => new,
+    };
     state.send_if_modified(|state| {
         let is_alive = state.is_ok();
         if is_alive {

@@ -68,8 +68,8 @@ impl KvClient {
     /// # Errors
     ///
     /// See [`ClientError`]. The wait fails after a disaster recovery of the cluster. An outage is an error
-    /// only if the client has never reached the cluster, because its addresses may then be wrong. An empty name
-    /// is refused with [`ClientError::EmptyName`].
+    /// only if the client has never reached the cluster, because its addresses may then be wrong. An empty
+    /// name is refused with [`ClientError::EmptyName`].
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl_s: u64) -> Result<Lock, ClientError> {
         self.campaign(name, "", ttl_s).await
     }
@@ -202,8 +202,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// [`ClientError::OutOfQueue`] if the lock is lost, in which case nothing was written. That error counts
-    /// as an [outage](ClientError::is_outage), but only acquiring the lock again helps. For the others, see
+    /// [`ClientError::OutOfQueue`] if the lock is lost, in which case nothing was written. That error is no
+    /// [outage](ClientError::is_outage), because only acquiring the lock again helps. For the others, see
     /// [`ClientError`].
     pub async fn write(&self, operations: impl IntoIterator<Item = RequestOp>) -> Result<Reply, ClientError> {
         let reply = self.lease.client.txn(Txn::new().when(self.fence()).then(operations)).await?;

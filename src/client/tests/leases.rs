@@ -29,6 +29,17 @@ async fn lock_that_is_cancelled_during_its_grant_or_its_put_revokes_the_lease() 
     }
 }
 
+#[tokio::test]
+async fn waiter_whose_key_is_gone_queues_again() {
+    let empty = || Act::Answer(200, json!({"revision": 9, "kvs": [], "more": false}));
+    let node = FakeNode::start([granted(60), written(5), empty(), empty(), Act::Hang]).await;
+    let client = client(&[node.address]);
+    tokio::select! {
+        ended = Box::pin(client.lock("lock", 60)) => panic!("the wait has ended: {ended:?}"),
+        () = await_requests(&node, 5) => {}
+    }
+}
+
 async fn hold(client: &KvClient) -> Held {
     client.hold_or_resume(b"lock", &Bytes::new(), 600, &mut None, pending()).await.unwrap().unwrap()
 }
@@ -49,7 +60,9 @@ async fn lease_is_reported_as_lost_a_tenth_of_its_time_before_it_can_expire() {
     skip_to(began + Duration::from_secs(500)).await;
     lease.check().unwrap();
     skip_to(granted_at + Duration::from_secs(540)).await;
-    assert!(lease.lost().now_or_never().unwrap().to_string().contains("not renewed in time"));
+    for reason in [lease.lost().now_or_never().unwrap(), lease.check().unwrap_err()] {
+        assert!(reason.to_string().contains("not renewed in time") && !reason.is_outage(), "{reason}");
+    }
 }
 
 #[tokio::test]

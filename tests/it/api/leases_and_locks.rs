@@ -161,7 +161,7 @@ async fn holder_that_is_cut_off_learns_of_its_loss_before_the_lock_passes_on() {
         _ = &mut second => panic!("two clients hold the lock"),
         reason = in_time(first.lost()) => reason,
     };
-    assert!(reason.is_outage(), "{reason}");
+    assert!(matches!(reason, ClientError::Lost { .. }) && !reason.is_outage(), "{reason}");
     let second = in_time(second).await.unwrap();
     assert!(second.token() > first.token());
 
@@ -209,7 +209,8 @@ async fn revocation_is_reported_and_ends_the_fenced_writes() {
     client.revoke_lease(queue(&client).await[0].lease_id().unwrap()).await.unwrap();
     let reason = in_time(lock.lost()).await;
     assert!(matches!(&reason, ClientError::OutOfQueue { key, .. } if key == lock.key()), "{reason}");
-    assert_eq!(lock.put("key", "lost").await.unwrap_err().code(), "out_of_queue");
+    let refused = lock.put("key", "lost").await.unwrap_err();
+    assert_eq!((refused.code(), refused.is_outage()), ("out_of_queue", false));
     assert_eq!(lock.proclaim("lost").await.unwrap_err().code(), "out_of_queue");
     assert_eq!(client.get("key").await.unwrap().unwrap().value, "held");
 }
@@ -249,7 +250,7 @@ async fn registration_keeps_its_key_through_a_lost_quorum_and_a_paused_leader() 
         let before = registered().await;
         let longer = client.keep_lease(TTL_S + 2).await.unwrap();
         paused.signal("STOP");
-        assert!(in_time(longer.lost()).await.is_outage());
+        assert!(matches!(in_time(longer.lost()).await, ClientError::Lost { .. }));
         paused.signal("CONT");
         let is_put_again = async || {
             client
@@ -399,7 +400,7 @@ async fn registration_returns_after_a_deletion_and_an_outage_but_not_after_a_rec
     println!("phase: an outage outlasts the time to live");
     let lease = client.keep_lease(SHORT_TTL_S).await.unwrap();
     node.kill();
-    assert!(in_time(lease.lost()).await.is_outage());
+    assert!(matches!(in_time(lease.lost()).await, ClientError::Lost { .. }));
     client.get("registered").await.unwrap_err();
     node.start_serving();
     eventually("the lost lease is not renewed", async || {

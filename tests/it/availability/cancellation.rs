@@ -135,7 +135,9 @@ impl Caller {
             let call = call(&self.client, kind, key.clone(), lock, lease);
             match or_drop(&mut self.rng, wait_max_ms, call).await {
                 None => dropped += 1,
-                Some(Err(error)) => assert!(error.is_outage(), "{kind:?}: {error}"),
+                Some(Err(error)) => {
+                    assert!(error.is_outage() || error.code() == "out_of_queue", "{kind:?}: {error}");
+                }
                 Some(Ok(())) => {
                     successes += 1;
                     let is_put = matches!(
