@@ -1,5 +1,5 @@
-//! An application that counts visitors, over HTTP: it reads, writes, compares before it writes, and goes
-//! through many keys page by page.
+//! An application that counts visitors, over HTTP: it reads, writes, compares before it writes, and lists
+//! many keys.
 //!
 //! ```text
 //! aspen-node &
@@ -12,8 +12,7 @@
 
 use anyhow::{Context, ensure};
 use aspen_client::txn::{self, Txn};
-use aspen_client::{Address, KeyRange, KeyValue, KvClient};
-use aspen_model::next_key;
+use aspen_client::{Address, KvClient};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -57,7 +56,7 @@ pub async fn run(client: &KvClient) -> anyhow::Result<Vec<String>> {
     for some in visitors.chunks(100) {
         client.set_multi(some.iter().cloned()).await?;
     }
-    said.push(format!("{} keys begin with visitor/", all(client, "visitor/").await?.len()));
+    said.push(format!("{} keys begin with visitor/", client.keys("visitor/").await?.len()));
 
     said.push(format!("{} keys are deleted", client.delete_prefix("visitor").await?.deleted));
     Ok(said)
@@ -75,17 +74,6 @@ async fn count_one(client: &KvClient, counter: &str) -> anyhow::Result<()> {
             // An error whose outcome is unknown ends this: counting again might count twice.
             written => return Ok(written.map(drop)?),
         }
-    }
-}
-
-/// All keys with a prefix. A page has a bounded number of keys, so the next one begins behind its last.
-async fn all(client: &KvClient, prefix: &str) -> anyhow::Result<Vec<KeyValue>> {
-    let (mut found, mut range) = (Vec::new(), KeyRange::prefix(prefix));
-    loop {
-        let page = client.range(range.clone()).await?;
-        found.extend(page.range.kvs);
-        let Some(last) = found.last().filter(|_| page.range.more) else { return Ok(found) };
-        range.key = next_key(&last.key);
     }
 }
 

@@ -129,6 +129,7 @@ mod json_value;
 mod key_options;
 mod known_clusters;
 mod lease;
+mod list;
 #[doc(hidden)]
 pub mod listener_check;
 mod login;
@@ -188,6 +189,7 @@ pub use json_value::JsonError;
 #[doc(hidden)]
 pub use lease::{Held, Revocations};
 pub use lease::{Lease, Lock, Registration};
+pub use list::Pages;
 pub use login::Login;
 pub use mirror::{Mirror, View};
 #[doc(hidden)]
@@ -237,7 +239,7 @@ const _: () = {
     has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles, Login)>(
     );
     const fn is_shareable<T: Send + Sync + Unpin + std::fmt::Debug>() {}
-    is_shareable::<(KvClient, Watch, BackupBody, Mirror<Bytes>, View<Bytes>)>();
+    is_shareable::<(KvClient, Pages, Watch, BackupBody, Mirror<Bytes>, View<Bytes>)>();
     is_shareable::<(Lease, Lock, Registration, ClientError)>();
 };
 

@@ -12,14 +12,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{EventType, KeyRange, KeyValue, Revision, code, next_key};
+use aspen_model::{EventType, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::request::Deadline;
 use super::{ClientError, JsonError, KvClient, json_value};
 
 /// Pause before the keys are listed again. It limits the load of a copy whose watch keeps failing.
@@ -76,7 +75,7 @@ impl KvClient {
     ///
     /// The errors of a read, if the keys cannot be loaded. Later failures show in [`View::is_in_touch`].
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror<Bytes>, ClientError> {
-        self.start_mirror(KeyRange::prefix(prefix), |kv| Ok(kv.value.clone())).await
+        self.start_mirror(prefix.as_ref(), |kv| Ok(kv.value.clone())).await
     }
 
     /// Like [`Self::mirror`], but decodes each value from JSON. A value that is no valid `T` is reported by
@@ -88,15 +87,15 @@ impl KvClient {
         &self,
         prefix: impl AsRef<[u8]>,
     ) -> Result<Mirror<T>, ClientError> {
-        self.start_mirror(KeyRange::prefix(prefix), json_value::decode).await
+        self.start_mirror(prefix.as_ref(), json_value::decode).await
     }
 
     async fn start_mirror<T: Send + Sync + 'static>(
         &self,
-        range: KeyRange,
+        prefix: &[u8],
         decode: Decode<T>,
     ) -> Result<Mirror<T>, ClientError> {
-        let source = Source { client: self.clone(), range, decode };
+        let source = Source { client: self.clone(), prefix: prefix.to_vec(), decode };
         let (sender, views) = watch::channel(Box::pin(source.load()).await?);
         let mut task = JoinSet::new();
         task.spawn(Box::pin(source.run(Publisher(sender))));
@@ -232,7 +231,7 @@ impl<T> Drop for Publisher<T> {
 /// Where the keys of a copy come from.
 struct Source<T> {
     client: KvClient,
-    range: KeyRange,
+    prefix: Vec<u8>,
     decode: Decode<T>,
 }
 
@@ -253,7 +252,7 @@ impl<T> Source<T> {
     /// Applies changes to the published view. Returns when the watch fails, finds no member, or lags.
     async fn follow(&self, publisher: &Publisher<T>) -> Result<(), ClientError> {
         let mut view = publisher.0.borrow().clone();
-        let mut watch = self.client.watch_after(&self.range, view.revision)?;
+        let mut watch = self.client.watch_after(&KeyRange::prefix(&self.prefix), view.revision)?;
         let (lost, mut lagged) = (Notify::new(), watch.leave_lagging_member());
         loop {
             let changes = tokio::select! {
@@ -272,32 +271,16 @@ impl<T> Source<T> {
         }
     }
 
-    /// Lists the keys. Begins again if a compaction or a restore removes the revision of the listing.
     async fn load(&self) -> Result<View<T>, ClientError> {
-        let deadline = Deadline::after(self.client.inner.timeout);
-        loop {
-            match self.list().await {
-                Err(error) if error.code() == code::COMPACTED && !deadline.has_passed() => {}
-                listed => return listed,
-            }
-        }
-    }
-
-    /// Reads all keys, page by page, at one revision.
-    async fn list(&self) -> Result<View<T>, ClientError> {
-        let mut page = self.client.range(self.range.clone()).await?;
-        let mut view = View {
-            revision: page.revision,
+        let empty = View {
+            revision: Revision::default(),
             values: RedBlackTreeMapSync::new_sync(),
             invalid: RedBlackTreeMapSync::new_sync(),
             is_in_touch: true,
             error: None,
         };
-        loop {
-            let next = page.range.kvs.last().filter(|_| page.range.more).map(|last| next_key(&last.key));
-            page.range.kvs.into_iter().for_each(|kv| view.put(kv, self.decode));
-            let Some(key) = next else { return Ok(view) };
-            page = self.client.read_at(KeyRange { key, ..self.range.clone() }.into(), view.revision).await?;
-        }
+        let pages = self.client.pages(&self.prefix);
+        let (view, revision) = pages.fold(empty, |view, kv| view.put(kv, self.decode)).await?;
+        Ok(View { revision, ..view })
     }
 }

@@ -18,7 +18,9 @@ impl KvClient {
         Ok(reply.range.kvs.into_iter().next())
     }
 
-    /// Reads one page of a range, linearizably: at most [`aspen_model::limits::RANGE_MAX_KEYS`] keys.
+    /// Reads one page of a range, linearizably: at most [`aspen_model::limits::RANGE_MAX_KEYS`] keys, and
+    /// fewer if they are large. The reply's `more` says whether keys are missing. To read a whole prefix, use
+    /// [`Self::list`] or [`Self::pages`].
     ///
     /// The reply's `count` is always 0, because counting for each page would make paging quadratic. Use
     /// [`Self::count`] instead.

@@ -4,6 +4,7 @@ mod cancellation;
 mod clusters;
 mod failover;
 mod leases;
+mod listings;
 mod watches;
 
 use std::collections::VecDeque;

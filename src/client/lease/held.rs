@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use aspen_model::{KeyRange, KeyValue, Revision, next_key};
+use aspen_model::{KeyValue, Revision};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -149,18 +149,11 @@ impl KvClient {
         name: &[u8],
         rank: impl Fn(i64) -> Option<i64>,
     ) -> Result<Option<KeyValue>, ClientError> {
-        let mut range = KeyRange::prefix([name, b"/"].concat());
-        let mut best = None::<KeyValue>;
-        loop {
-            let page = self.range(range.clone()).await?;
-            let next = page.range.kvs.last().map(|kv| next_key(&kv.key));
-            let ranked = page.range.kvs.into_iter().filter(|kv| rank(kv.create_revision).is_some());
-            best = best.into_iter().chain(ranked).max_by_key(|kv| rank(kv.create_revision));
-            match next {
-                Some(next) if page.range.more => range.key = next,
-                _ => return Ok(best),
-            }
-        }
+        let keep_best = |best: &mut Option<KeyValue>, kv: KeyValue| {
+            let ranked = rank(kv.create_revision).map(|_| kv);
+            *best = best.take().into_iter().chain(ranked).max_by_key(|kv| rank(kv.create_revision));
+        };
+        Ok(self.pages([name, b"/"].concat()).fold(None, keep_best).await?.0)
     }
 }
 

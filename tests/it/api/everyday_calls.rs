@@ -1,7 +1,7 @@
 //! The Rust client's everyday calls, written with no other crate of Aspen than `aspen-client`.
 
 use aspen_client::txn::{self, Txn};
-use aspen_client::{Bytes, KvClient};
+use aspen_client::{Bytes, KeyRange, KvClient, code};
 
 use crate::support::cluster::Cluster;
 
@@ -63,4 +63,39 @@ async fn every_write_takes_a_borrowed_value() {
         }
     });
     calls.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listing_of_several_pages_is_complete_and_at_one_revision_or_fails() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (client, value) = (cluster.client(), vec![7; 200_000]);
+    let keys = Vec::from_iter((0..40).map(|number| format!("p/{number:02}")));
+    for key in keys.iter().map(String::as_str).chain(["p", "p0"]) {
+        client.put(key, &value).await.unwrap();
+    }
+    assert!(client.range(KeyRange::prefix("p/")).await.unwrap().range.more, "the keys need several pages");
+    let listed = client.list("p/").await.unwrap();
+    assert_eq!(Vec::from_iter(listed.iter().map(|kv| kv.key.clone())), keys);
+    assert!(listed.iter().all(|kv| kv.value == value));
+    assert_eq!(client.keys("p/").await.unwrap(), keys);
+    assert_eq!(client.pages("p/").keys_only().next().await.unwrap().unwrap()[0].value, "");
+    assert_eq!(client.list("none/").await.unwrap(), []);
+
+    println!("phase: keys change between two pages");
+    let mut pages = client.pages("p/");
+    let mut read = pages.next().await.unwrap().unwrap();
+    let mut overtaken = pages.clone();
+    let change = Txn::new().then([txn::delete("p/39"), txn::put("p/38", "new"), txn::put("p/40", "")]);
+    let changed = client.txn(change).await.unwrap().revision;
+    while let Some(page) = pages.next().await.unwrap() {
+        read.extend(page);
+    }
+    assert!(read == listed, "the pages differ from the earlier state");
+    assert_eq!(pages.revision(), Some((changed - 1).into()));
+
+    println!("phase: the listing's revision is compacted");
+    client.compact(changed.into()).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(overtaken.next().await.map(drop).unwrap_err().code(), code::COMPACTED);
+    }
 }
