@@ -8,7 +8,6 @@
 #![allow(clippy::print_stdout, reason = "it says what it did")]
 
 use aspen_embedded::bootstrap::Builder;
-use aspen_embedded::model::KeyRange;
 
 #[tokio::main]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -23,8 +22,7 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     assert_eq!(found.mod_revision, written.revision);
 
     // This is the ordinary client, so watches, transactions, leases and locks work too.
-    let mut watch = client.watch(&KeyRange::key("greeting"), None)?;
-    watch.started().await?;
+    let mut watch = client.watch_prefix("greeting").await?;
     let updated = client.update("greeting", |old| Some([old?, b", world"].concat())).await?;
     let updated = updated.ok_or("the key is missing")?;
     assert_eq!(updated.value, "hello, world");

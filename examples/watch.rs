@@ -9,17 +9,18 @@
 #![allow(clippy::print_stdout, reason = "it is the example's output")]
 
 use aspen_client::KvClient;
-use aspen_model::KeyRange;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let client = KvClient::from_env()?;
 
-    let mut watch = client.watch(&KeyRange::prefix("jobs/"), None)?;
-    watch.started().await?;
+    let mut watch = client.watch_prefix("jobs/").await?;
     client.put("jobs/1", "resize").await?;
     for event in watch.next().await?.events {
-        println!("{:?} {:?}", event.r#type(), event.kv);
+        match event.value() {
+            Some(value) => println!("{} is {}", event.key().escape_ascii(), value.escape_ascii()),
+            None => println!("{} is deleted", event.key().escape_ascii()),
+        }
     }
 
     let mut weights = client.mirror_json::<u32>("weights/").await?;

@@ -9,7 +9,7 @@ mod feed;
 use std::fmt;
 use std::time::Duration;
 
-use aspen_model::{KeyRange, KvError, RangeRequest, Revision, limits};
+use aspen_model::{Event, EventType, KeyRange, KvError, RangeRequest, Revision, limits};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::future::OptionFuture;
@@ -40,14 +40,14 @@ const SENT_KEY_MAX_BYTES: usize = limits::KEY_MAX_BYTES + 1;
 ///
 /// ```no_run
 /// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
-/// use aspen_model::KeyRange;
-///
-/// let mut watch = client.watch(&KeyRange::prefix("jobs/"), None)?;
-/// watch.started().await?;
-/// client.put("jobs/1", "resize").await?; // The watch is certain to see this.
+/// let mut watch = client.list_and_watch("jobs/").await?;
 /// loop {
-///     let changes = watch.next().await?;
-///     println!("revision {}: {:?}", changes.revision, changes.events);
+///     for event in watch.next().await?.events {
+///         match event.value() {
+///             Some(value) => println!("{} is {}", event.key().escape_ascii(), value.escape_ascii()),
+///             None => println!("{} is deleted", event.key().escape_ascii()),
+///         }
+///     }
 /// }
 /// # }
 /// ```
@@ -73,6 +73,33 @@ impl fmt::Debug for Watch {
 }
 
 impl KvClient {
+    /// Watches the keys that begin with `prefix`. The watch delivers every change that is made after this
+    /// call has returned.
+    ///
+    /// # Errors
+    /// Those of [`Watch::next`].
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
+        let mut watch = self.watch(&KeyRange::prefix(prefix), None)?;
+        watch.started().await?;
+        Ok(watch)
+    }
+
+    /// Like [`Self::watch_prefix`], but the watch begins with the present keys. Its first [`Changes`] have a
+    /// put for each key that [`Self::list`] would return, and no event if there is no key. All later changes
+    /// follow without a gap.
+    ///
+    /// # Errors
+    /// Those of [`Self::list`].
+    pub async fn list_and_watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
+        let put = |kv| Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv: None };
+        let pages = self.pages(prefix.as_ref());
+        let (events, revision) = pages.fold(Vec::new(), |events, kv| events.push(put(kv))).await?;
+        let mut state = State::default();
+        state.has_begun = true;
+        state.push(Changes { revision, events });
+        Ok(Watch { seen: None, ..self.start_watch(&KeyRange::prefix(prefix), state)? })
+    }
+
     /// Creates a watch on one key, on a prefix, or on all keys. The watch starts at the revision `from`.
     ///
     /// If `from` is `None`, it starts with the first change after a member has accepted it. It begins to

@@ -175,6 +175,27 @@ fn watch_that_was_made_outside_a_runtime_opens_when_it_is_read() {
     assert_eq!(changes.unwrap().revision, Revision(2));
 }
 
+#[tokio::test]
+async fn watch_that_begins_with_the_present_keys_continues_after_their_revision() {
+    let mut node = ScriptedNode::start().await;
+    let client = node.client.clone();
+    let (watch, ()) = tokio::join!(client.list_and_watch("p/"), async {
+        node.asked().await.send(json!({"revision": 4, "kvs": [kv("p/a", "hunter2")], "more": true})).await;
+        node.asked().await.send(json!({"revision": 6, "kvs": [kv("p/b", "")], "more": false})).await;
+    });
+    let (mut watch, stream) = (watch.unwrap(), node.asked().await);
+    assert!(stream.uri.ends_with("&from=5"), "{}", stream.uri);
+    stream.send(puts(5, &[("p/c", "3")])).await;
+    assert_eq!(watch.revision(), None, "nothing has been returned yet");
+    assert!(!format!("{watch:?}").contains("hunter2"), "{watch:?}");
+
+    let present = in_time(watch.next()).await.unwrap();
+    let pairs = Vec::from_iter(present.events.iter().map(|event| (event.key(), event.value())));
+    assert_eq!(pairs, [(&b"p/a"[..], Some(&b"hunter2"[..])), (b"p/b", Some(b""))]);
+    assert_eq!((present.revision, watch.revision()), (Revision(4), Some(Revision(4))));
+    assert_eq!(in_time(watch.next()).await.unwrap().revision, Revision(5));
+}
+
 fn contents(view: &View<u32>) -> Vec<(&str, u32)> {
     view.iter().map(|(key, value)| (std::str::from_utf8(key).unwrap(), *value)).collect()
 }

@@ -84,7 +84,7 @@ impl State {
         self.buffer.pop_front().inspect(|changes| self.buffered_bytes -= size_in_memory(changes))
     }
 
-    fn push(&mut self, changes: Changes) {
+    pub(super) fn push(&mut self, changes: Changes) {
         self.buffered_bytes += size_in_memory(&changes);
         self.received = self.received.max(Some(changes.revision));
         self.buffer.push_back(changes);

@@ -1,9 +1,14 @@
 //! The Rust client's everyday calls, written with no other crate of Aspen than `aspen-client`.
 
 use aspen_client::txn::{self, Txn};
-use aspen_client::{Bytes, KeyRange, KvClient, code};
+use aspen_client::{Bytes, KeyRange, KvClient, Watch, code};
 
+use crate::support::PATIENCE;
 use crate::support::cluster::Cluster;
+
+async fn in_time<T>(call: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, Box::pin(call)).await.expect("the call returns")
+}
 
 async fn value_of(client: &KvClient, key: &str) -> Option<Bytes> {
     client.get(key).await.unwrap().map(|kv| kv.value)
@@ -97,5 +102,32 @@ async fn listing_of_several_pages_is_complete_and_at_one_revision_or_fails() {
     client.compact(changed.into()).await.unwrap();
     for _ in 0..2 {
         assert_eq!(overtaken.next().await.map(drop).unwrap_err().code(), code::COMPACTED);
+    }
+}
+
+/// Returns the events of the watch's next revision, each as `KEY=VALUE`, or as `KEY` for a deletion.
+async fn next_events(watch: &mut Watch) -> Vec<String> {
+    let events = in_time(watch.next()).await.unwrap().events;
+    Vec::from_iter(events.iter().map(|event| match event.value() {
+        Some(value) => format!("{}={}", event.key().escape_ascii(), value.escape_ascii()),
+        None => event.key().escape_ascii().to_string(),
+    }))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_of_a_prefix_sees_the_next_change_and_can_begin_with_the_present_keys() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = cluster.client();
+    let mut of_nothing = client.list_and_watch("p/").await.unwrap();
+    client.set_multi([("p/b", "2"), ("p/a", ""), ("q", "")]).await.unwrap();
+    assert_eq!(next_events(&mut of_nothing).await, [""; 0]);
+    assert_eq!(next_events(&mut of_nothing).await, ["p/b=2", "p/a="]);
+
+    let mut with_present = client.list_and_watch("p/").await.unwrap();
+    let mut only_changes = client.watch_prefix("p/").await.unwrap();
+    client.txn(Txn::new().then([txn::delete("p/a"), txn::put("p/c", "3")])).await.unwrap();
+    assert_eq!(next_events(&mut with_present).await, ["p/a=", "p/b=2"]);
+    for watch in [&mut with_present, &mut only_changes] {
+        assert_eq!(next_events(watch).await, ["p/a", "p/c=3"]);
     }
 }
