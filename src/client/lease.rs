@@ -36,8 +36,8 @@ const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 /// lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// While the client watches a key for its deletion, it also reads the key at this interval. The watch alone
-/// could miss the deletion if the member that serves the watch lags behind.
+/// While the client watches a lock's key or queue, it also reads it at this interval. The watch alone could
+/// miss a change if the member that serves the watch lags behind.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
 impl KvClient {

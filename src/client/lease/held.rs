@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use aspen_model::{KeyValue, Revision};
+use aspen_model::{KeyRange, KeyValue, Revision, code};
 use bytes::Bytes;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::renewal::Renewal;
-use super::{RETRY_PAUSE, created_at, leased_put};
+use super::{REREAD_INTERVAL, RETRY_PAUSE, created_at, leased_put};
 use crate::{ClientError, KvClient};
 
 /// The front of a lock's queue. Its lease is renewed only while [`Held::lost`] is awaited, and dropping it
@@ -77,7 +77,45 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn holder(&self, name: impl AsRef<[u8]>) -> Result<Option<KeyValue>, ClientError> {
-        self.find_in_queue(name.as_ref(), |created| Some(-created)).await
+        Ok(self.find_in_queue(name.as_ref(), oldest).await?.0)
+    }
+
+    /// Waits until the [holder](Self::holder) of the lock or leadership `name` differs from `known`, and
+    /// returns it. That is the case if another client or no client holds `name`, or if the holder has
+    /// [proclaimed](crate::Lock::proclaim) a value. Several changes may be reported as one. The wait has no
+    /// time limit, and the future can be dropped at any time.
+    ///
+    /// ```no_run
+    /// # async fn example(client: aspen_client::KvClient) -> Result<(), aspen_client::ClientError> {
+    /// let mut leader = None;
+    /// loop {
+    ///     leader = client.holder_after("/app/leader", leader.as_ref()).await?;
+    ///     println!("the leader is {:?}", leader.as_ref().map(|leader| &leader.value));
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`]. After an [outage](ClientError::is_outage), `known` may be out of date. Call again
+    /// to continue.
+    pub async fn holder_after(
+        &self,
+        name: impl AsRef<[u8]>,
+        known: Option<&KeyValue>,
+    ) -> Result<Option<KeyValue>, ClientError> {
+        let name = name.as_ref();
+        loop {
+            let (holder, revision) = self.find_in_queue(name, oldest).await?;
+            if holder.as_ref() != known {
+                return Ok(holder);
+            }
+            let mut watch = self.watch_after(&KeyRange::prefix(queue_prefix(name)), revision)?;
+            match timeout(REREAD_INTERVAL, watch.next()).await {
+                Ok(Err(error)) if error.code() != code::COMPACTED => return Err(error),
+                _ => {}
+            }
+        }
     }
 
     /// Puts this client's key in the queue for the lock `name`, without waiting for the lock. If `id` names a
@@ -131,7 +169,7 @@ impl KvClient {
     /// Waits until `own`, this client's key, is the oldest key in the queue for `name`, and returns it.
     async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<KeyValue, ClientError> {
         let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
-        while let Some(before) = self.find_in_queue(name, newest_before).await? {
+        while let (Some(before), _) = self.find_in_queue(name, newest_before).await? {
             self.await_end_of(&before.key, created_at(before.create_revision.into())).await?;
         }
         // All older keys are gone, and only a restore can bring one back. So this client holds the lock,
@@ -143,18 +181,27 @@ impl KvClient {
     }
 
     /// Calls `rank` with the create revision of each key in the queue for `name`, and returns the key with
-    /// the highest result. Keys for which `rank` returns `None` are skipped.
+    /// the highest result, and the revision of the read. Keys for which `rank` returns `None` are skipped.
     async fn find_in_queue(
         &self,
         name: &[u8],
         rank: impl Fn(i64) -> Option<i64>,
-    ) -> Result<Option<KeyValue>, ClientError> {
+    ) -> Result<(Option<KeyValue>, Revision), ClientError> {
         let keep_best = |best: &mut Option<KeyValue>, kv: KeyValue| {
             let ranked = rank(kv.create_revision).map(|_| kv);
             *best = best.take().into_iter().chain(ranked).max_by_key(|kv| rank(kv.create_revision));
         };
-        Ok(self.pages([name, b"/"].concat()).fold(None, keep_best).await?.0)
+        self.pages(queue_prefix(name)).fold(None, keep_best).await
     }
+}
+
+fn queue_prefix(name: &[u8]) -> Vec<u8> {
+    [name, b"/"].concat()
+}
+
+/// Ranks the keys of a queue so that the oldest one, which is the holder's, ranks highest.
+fn oldest(created: i64) -> Option<i64> {
+    Some(-created)
 }
 
 impl Held {

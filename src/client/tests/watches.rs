@@ -196,6 +196,34 @@ async fn watch_that_begins_with_the_present_keys_continues_after_their_revision(
     assert_eq!(in_time(watch.next()).await.unwrap().revision, Revision(5));
 }
 
+#[tokio::test]
+async fn follower_of_an_election_waits_through_a_new_waiter_and_a_compaction() {
+    let mut node = ScriptedNode::start().await;
+    let client = node.client.clone();
+    let queue = |revision, kvs: &[Json]| json!({"revision": revision, "kvs": kvs, "more": false});
+    let (leader, mut waiter) = (kv("e/1", "a"), kv("e/2", "b"));
+    waiter["create_revision"] = json!(5);
+    let (known, ()) = tokio::join!(client.holder_after("e", None), async {
+        node.asked().await.send(queue(4, std::slice::from_ref(&leader))).await;
+    });
+    let known = known.unwrap().unwrap();
+    assert_eq!(known.value, "a");
+
+    let compacted = failure(&KvError::Compacted { requested: Revision(6), compacted: Revision(9) });
+    let (next, ()) = tokio::join!(client.holder_after("e", Some(&known)), async {
+        let both = [leader.clone(), waiter.clone()];
+        for (revision, kvs, event) in [(4, &both[..1], puts(5, &[("e/2", "b")])), (5, &both[..], compacted)] {
+            node.asked().await.send(queue(revision, kvs)).await;
+            let stream = node.asked().await;
+            assert!(stream.uri.ends_with(&format!("&from={}", revision + 1)), "{}", stream.uri);
+            stream.send(event).await;
+            in_time(stream.reply.closed()).await;
+        }
+        node.asked().await.send(queue(9, &both[1..])).await;
+    });
+    assert_eq!(next.unwrap().unwrap().value, "b");
+}
+
 fn contents(view: &View<u32>) -> Vec<(&str, u32)> {
     view.iter().map(|(key, value)| (std::str::from_utf8(key).unwrap(), *value)).collect()
 }

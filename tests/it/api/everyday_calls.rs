@@ -131,3 +131,26 @@ async fn watch_of_a_prefix_sees_the_next_change_and_can_begin_with_the_present_k
         assert_eq!(next_events(watch).await, ["p/a", "p/c=3"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_of_an_election_sees_each_leader_its_new_value_and_a_vacancy() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (client, follower) = (cluster.client(), cluster.client());
+    let (report, mut leaders) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let mut leader = None;
+        while let Ok(next) = follower.holder_after("election", leader.as_ref()).await {
+            report.send(next.clone().map(|kv| kv.value)).ok();
+            leader = next;
+        }
+    });
+    let mut next_leader = async || in_time(leaders.recv()).await.unwrap();
+    let first = client.campaign("election", "a", 600).await.unwrap();
+    assert_eq!(next_leader().await.unwrap(), "a");
+    first.proclaim("still a").await.unwrap();
+    assert_eq!(next_leader().await.unwrap(), "still a");
+    first.release().await.unwrap();
+    assert_eq!(next_leader().await, None);
+    let _second = client.campaign("election", "b", 600).await.unwrap();
+    assert_eq!(next_leader().await.unwrap(), "b");
+}
