@@ -8,6 +8,7 @@ mod held;
 mod kept;
 mod lock;
 mod owned;
+mod queues;
 mod registration;
 mod renewal;
 
@@ -22,6 +23,7 @@ pub use self::held::Held;
 pub use self::kept::Lease;
 pub use self::lock::Lock;
 pub use self::owned::Revocations;
+pub use self::queues::{LockQueue, QueueLengths};
 pub use self::registration::Registration;
 use super::request::{Call, Repeat};
 use super::txn::{self, Txn};

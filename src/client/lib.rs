@@ -187,8 +187,8 @@ pub use error::{BuildError, ClientError, Effect};
 pub use json::JsonEntry;
 pub use json_value::JsonError;
 #[doc(hidden)]
-pub use lease::{Held, Revocations};
-pub use lease::{Lease, Lock, Registration};
+pub use lease::{Held, QueueLengths, Revocations};
+pub use lease::{Lease, Lock, LockQueue, Registration};
 pub use list::Pages;
 pub use login::Login;
 pub use mirror::{Mirror, View};

@@ -7,6 +7,12 @@ impl KeyValue {
     pub fn lease_id(&self) -> Option<u64> {
         (self.lease != 0).then_some(self.lease.cast_unsigned())
     }
+
+    /// The name of the lock or election that this key holds or awaits. Such a key is `NAME/LEASE`, with the
+    /// ID of its own lease in hex. `None` for an ordinary key.
+    pub fn lock_name(&self) -> Option<&[u8]> {
+        self.key.strip_suffix(format!("/{:x}", self.lease_id()?).as_bytes())
+    }
 }
 
 impl Event {

@@ -3,8 +3,8 @@
 use aspen_client::txn::{self, Txn};
 use aspen_client::{Bytes, KeyRange, KvClient, Watch, code};
 
-use crate::support::PATIENCE;
 use crate::support::cluster::Cluster;
+use crate::support::{PATIENCE, eventually};
 
 async fn in_time<T>(call: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, Box::pin(call)).await.expect("the call returns")
@@ -153,4 +153,25 @@ async fn follower_of_an_election_sees_each_leader_its_new_value_and_a_vacancy() 
     assert_eq!(next_leader().await, None);
     let _second = client.campaign("election", "b", 600).await.unwrap();
     assert_eq!(next_leader().await.unwrap(), "b");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_are_listed_with_their_holders_their_waiters_and_a_key_that_blocks() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = cluster.client();
+    client.put_with_ttl("app/data/1", "no lock", 600).await.unwrap();
+    client.put("app/blocked/setting", "").await.unwrap();
+    let _outside = client.lock("other", 600).await.unwrap();
+    let held = client.campaign("app/held", "berlin", 600).await.unwrap();
+    for name in ["app/held", "app/held", "app/blocked"] {
+        let client = client.clone();
+        tokio::spawn(async move { client.lock(name, 600).await });
+    }
+    eventually("the waiters queue", async || client.count_prefix("app/").await.unwrap() == 6).await;
+
+    let locks = tokio::spawn(async move { client.locks("app/").await }).await.unwrap().unwrap();
+    let [blocked, taken] = &locks[..] else { panic!("{locks:?}") };
+    assert_eq!((&*blocked.name, blocked.holder.lock_name(), blocked.waiting), (&b"app/blocked"[..], None, 1));
+    assert_eq!((&*taken.holder.key, taken.waiting), (held.key(), 2));
+    assert_eq!((&*taken.name, &*taken.holder.value), (&b"app/held"[..], &b"berlin"[..]));
 }
