@@ -199,6 +199,15 @@ pub enum ClientError {
     /// A lock or an election has an empty name. Nothing was sent.
     #[error("the name is empty, so this would wait for every key that begins with /")]
     EmptyName,
+    /// The record of a [periodic job](crate::KvClient::lock_if_due) does not show whether the job is due.
+    #[error("the key {} should hold the last start, but {problem}", crate::printable::bytes(.key))]
+    #[non_exhaustive]
+    BadLastStart {
+        /// The key of the record.
+        key: Bytes,
+        /// What is wrong with its value, in words.
+        problem: &'static str,
+    },
     /// A value cannot be converted from or to JSON.
     #[error(transparent)]
     Json(#[from] JsonError),
@@ -251,6 +260,7 @@ impl ClientError {
             | Self::Contended { .. }
             | Self::EmptyPrefix
             | Self::EmptyName
+            | Self::BadLastStart { .. }
             | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => None,
@@ -273,6 +283,7 @@ impl ClientError {
             Self::Contended { .. } => code::CONTENDED,
             Self::EmptyPrefix => code::EMPTY_PREFIX,
             Self::EmptyName => code::EMPTY_NAME,
+            Self::BadLastStart { .. } => code::BAD_INPUT,
             Self::Json(_) => code::BAD_JSON_VALUE,
             Self::Form(error) => error.code(),
             Self::Invalid(error) => error.code(),
@@ -344,6 +355,9 @@ impl ClientError {
             Self::Contended { .. } => "try again in a moment",
             Self::EmptyPrefix => "to delete every key, call `delete_range(KeyRange::all())`",
             Self::EmptyName => "pass a name",
+            Self::BadLastStart { .. } => {
+                "check the members' clocks with `aspen doctor`, and delete that key, or choose another name"
+            }
             Self::Json(error) => error.action(),
             Self::Form(error) => error.action(),
             Self::Invalid(error) => error.action(),
@@ -367,6 +381,7 @@ impl ClientError {
             Self::Conflict { .. }
             | Self::EmptyPrefix
             | Self::EmptyName
+            | Self::BadLastStart { .. }
             | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => false,
@@ -436,6 +451,7 @@ impl ClientError {
             | Self::Contended { .. }
             | Self::EmptyPrefix
             | Self::EmptyName
+            | Self::BadLastStart { .. }
             | Self::Json(_)
             | Self::Form(_)
             | Self::Invalid(_) => {}

@@ -6,6 +6,7 @@
 mod clock;
 mod held;
 mod kept;
+mod last_start;
 mod lock;
 mod owned;
 mod queues;
@@ -21,6 +22,7 @@ use hyper::Method;
 
 pub use self::held::Held;
 pub use self::kept::Lease;
+pub use self::last_start::{LastStart, NotStarted};
 pub use self::lock::Lock;
 pub use self::owned::Revocations;
 pub use self::queues::{LockQueue, QueueLengths};

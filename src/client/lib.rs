@@ -187,7 +187,7 @@ pub use error::{BuildError, ClientError, Effect};
 pub use json::JsonEntry;
 pub use json_value::JsonError;
 #[doc(hidden)]
-pub use lease::{Held, QueueLengths, Revocations};
+pub use lease::{Held, LastStart, NotStarted, QueueLengths, Revocations};
 pub use lease::{Lease, Lock, LockQueue, Registration};
 pub use list::Pages;
 pub use login::Login;

@@ -519,6 +519,7 @@ async fn empty_prefix_or_name_that_would_delete_or_block_everything_is_refused_u
         (client.txn(txn::Txn::new().then([txn::delete_prefix("")])).await.unwrap_err(), "empty_key"),
         (client.lock("", 10).await.unwrap_err(), code::EMPTY_NAME),
         (client.try_lock("", 10).await.unwrap_err(), code::EMPTY_NAME),
+        (client.lock_if_due("", Duration::MAX, 10).await.unwrap_err(), code::EMPTY_NAME),
         (client.campaign("", "a", 10).await.unwrap_err(), code::EMPTY_NAME),
     ] {
         assert_eq!((error.code(), error.is_outage(), error.is_outcome_unknown()), (expected, false, false));

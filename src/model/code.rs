@@ -6,6 +6,7 @@
 
 pub const AUTH_NOT_ENABLED: &str = "auth_not_enabled";
 pub const BACKUPS_FULL: &str = "backups_full";
+pub const BAD_INPUT: &str = "bad_input";
 pub const BAD_JSON: &str = "bad_json";
 pub const BAD_JSON_VALUE: &str = "bad_json_value";
 pub const BAD_REQUEST: &str = "bad_request";

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use aspen_model::{KeyRange, KeyValue, Revision, code};
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::{Compare, KeyRange, KeyValue, Revision, code};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -205,6 +206,11 @@ fn oldest(created: i64) -> Option<i64> {
 }
 
 impl Held {
+    /// Comparisons that are true only while this client's key is in the queue.
+    pub fn fence(&self) -> Vec<Compare> {
+        vec![Compare::new(&self.key, CompareResult::Equal, TargetUnion::CreateRevision(self.created.into()))]
+    }
+
     /// The earliest time at which the lease can expire, unless it is renewed.
     pub fn ends_at(&self) -> Instant {
         self.renewal.ends.instant()

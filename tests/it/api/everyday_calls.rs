@@ -1,9 +1,12 @@
 //! The Rust client's everyday calls, written with no other crate of Aspen than `aspen-client`.
 
+use std::time::Duration;
+
 use aspen_client::txn::{self, Txn};
 use aspen_client::{Bytes, KeyRange, KvClient, Watch, code};
 
 use crate::support::cluster::Cluster;
+use crate::support::programs::aspen_at;
 use crate::support::{PATIENCE, eventually};
 
 async fn in_time<T>(call: impl Future<Output = T>) -> T {
@@ -174,4 +177,40 @@ async fn locks_are_listed_with_their_holders_their_waiters_and_a_key_that_blocks
     assert_eq!((&*blocked.name, blocked.holder.lock_name(), blocked.waiting), (&b"app/blocked"[..], None, 1));
     assert_eq!((&*taken.holder.key, taken.waiting), (held.key(), 2));
     assert_eq!((&*taken.name, &*taken.holder.value), (&b"app/held"[..], &b"berlin"[..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_several_starts_of_a_job_one_gets_the_lock_and_the_command_shares_its_record() {
+    const PERIOD: Duration = Duration::from_hours(1);
+    let cluster = Cluster::start(1, &[]).await;
+    let client = cluster.client();
+    // All starts find the job due, and then wait behind this holder.
+    let holder = client.lock("job", 600).await.unwrap();
+    let mut starts = tokio::task::JoinSet::new();
+    for client in [(); 3].map(|()| client.clone()) {
+        starts.spawn(async move { client.lock_if_due("job", PERIOD, 600).await.unwrap().is_some() });
+    }
+    eventually("all starts queue", async || client.count_prefix("job/").await.unwrap() == 4).await;
+    holder.release().await.unwrap();
+    assert_eq!(in_time(starts.join_all()).await.into_iter().filter(|is_due| *is_due).count(), 1);
+    assert_eq!(client.keys("job/").await.unwrap(), [""; 0]);
+    assert_eq!(client.get("job.last-start").await.unwrap().unwrap().version, 1);
+
+    println!("phase: the library and the command skip after each other");
+    let command = |name| {
+        let words = ["lock", name, "--skip-within", "1h", "--conflict-exit-code", "75", "--", "true"];
+        aspen_at(cluster.nodes[0].http()).args(words).output().unwrap().status.code()
+    };
+    assert_eq!([command("job"), command("other")], [Some(75), Some(0)]);
+    assert!(client.lock_if_due("other", PERIOD, 600).await.unwrap().is_none());
+
+    println!("phase: the record is old, is no time, or is in the future");
+    client.put("job.last-start", "2020-01-01T00:00:00Z").await.unwrap();
+    assert!(client.lock_if_due("job", Duration::MAX, 600).await.unwrap().is_none());
+    assert!(client.lock_if_due("job", PERIOD, 600).await.unwrap().is_some());
+    assert!(client.lock_if_due("only once", Duration::MAX, 600).await.unwrap().is_some());
+    for value in ["soon", "9000-01-01T00:00:00Z"] {
+        client.put("job.last-start", value).await.unwrap();
+        assert_eq!(client.lock_if_due("job", PERIOD, 600).await.unwrap_err().code(), code::BAD_INPUT);
+    }
 }

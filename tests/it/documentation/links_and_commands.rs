@@ -244,7 +244,7 @@ fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
     assert!(front_page.contains(service), "the crate's front page differs from examples/service.rs");
     assert!(read("docs/client.md").contains(service), "docs/client.md differs from examples/service.rs");
     // The examples in doc comments are compiled as doctests.
-    let of_calls = ["json", "lease/held", "lease/lock", "list", "txn"]
+    let of_calls = ["json", "lease/held", "lease/last_start", "lease/lock", "list", "txn"]
         .map(|name| read(&format!("src/client/{name}.rs")))
         .concat();
     let of_calls = ["    /// ", "    ///", "/// ", "//! ", "//!"]
