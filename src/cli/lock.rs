@@ -1,7 +1,6 @@
 //! `aspen lock` and `aspen elect`. Both wait in a queue for a named lock or leadership, which only one client
 //! can hold at a time.
 
-mod last_start;
 pub(crate) mod list;
 
 use std::ffi::OsStr;
@@ -9,7 +8,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use aspen_client::{ClientError, Held, KvClient};
+use aspen_client::{ClientError, Held, KvClient, LastStart, NotStarted};
 use aspen_model::{KeyValue, code};
 use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt};
@@ -18,7 +17,6 @@ use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::last_start::LastStart;
 use self::list::is_ordinary;
 use super::args::{ElectArgs, LockArgs};
 use super::error::lock::LockError;
@@ -92,11 +90,11 @@ async fn run_locked(
         wait: args.wait,
         conflict_exit_code: args.conflict_exit_code,
     };
-    let last_start =
-        args.skip_within.map(|period| LastStart::new(client, &name, period, args.conflict_exit_code));
+    let last_start = args.skip_within.map(|period| LastStart::new(client, &name, period));
+    let not_started = |reason| explain(reason, &name, args.conflict_exit_code);
     if let Some(last_start) = &last_start {
         tokio::select! {
-            due = Box::pin(last_start.skip_early()) => due?,
+            due = Box::pin(last_start.skip_early()) => due.map_err(not_started)?,
             caught = signals.next() => return Ok(caught.exit()),
         }
     }
@@ -116,7 +114,10 @@ async fn run_locked(
     // half of that time is kept for finding the job's processes.
     let start = || Job::start(command, "UNDER_ASPEN_LOCK", stop_timeout / 2);
     let started = match &last_start {
-        Some(last_start) => Box::pin(last_start.start_if_due(&mut guard, stop_timeout, start)).await,
+        Some(last_start) => {
+            let started = last_start.start_if_due(guard.fence(), guard.lost_but_for(stop_timeout), start);
+            Box::pin(started).await.map_err(not_started).flatten()
+        }
         None => start(),
     };
     let mut job = match started {
@@ -161,6 +162,20 @@ async fn run_locked(
         terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
     }
     Ok(exit)
+}
+
+/// Returns the error for a job that `--skip-within` has not started. `exit_code` is that of a skip.
+fn explain(reason: NotStarted, name: &[u8], exit_code: u8) -> CliError {
+    match reason {
+        NotStarted::Skipped(started) => {
+            LockError::Skipped { name: readable(name), started, exit_code }.into()
+        }
+        NotStarted::Lost(source) => CliError::Lost { name: readable(name), source: source.into() },
+        NotStarted::Failed(ClientError::BadLastStart { key, problem, .. }) => {
+            LockError::BadLastStart { key: readable(&key), problem }.into()
+        }
+        NotStarted::Failed(error) => error.into(),
+    }
 }
 
 /// Stops a job before its lease can expire, and prints whether that worked.

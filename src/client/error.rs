@@ -220,11 +220,6 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    #[doc(hidden)]
-    pub fn out_of_queue(key: Bytes) -> Self {
-        Self::OutOfQueue { key }
-    }
-
     /// Whether the request may have taken effect, or may still do so. This is always false for reads, for
     /// grants and renewals of leases, and for operations on one node, such as taking a snapshot or starting
     /// an election.
