@@ -1,5 +1,70 @@
-//! The client of Aspen, a replicated key-value store. This service runs in several copies, and continues
-//! while members fail:
+//! The client of Aspen, a replicated key-value store. A program needs only this crate and a Tokio runtime.
+//!
+//! ```no_run
+//! use aspen_client::KvClient;
+//! use aspen_client::txn::{self, Txn};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = KvClient::from_env()?;
+//!
+//! // A key or a value is anything that has bytes, such as a `&str`, a `&String` or `b"abc"`.
+//! client.put("jobs/1", "resize").await?;
+//! if let Some(kv) = client.get("jobs/1").await? {
+//!     println!("{} since revision {}", kv.value.escape_ascii(), kv.mod_revision);
+//! }
+//!
+//! // List a whole prefix at one revision. `keys` leaves the values out.
+//! for kv in client.list("jobs/").await? {
+//!     println!("{} is {}", kv.key.escape_ascii(), kv.value.escape_ascii());
+//! }
+//!
+//! // Compare some keys, and then change some, in one transaction.
+//! let finish = Txn::new()
+//!     .when([txn::has_value("jobs/1", "resize"), txn::is_absent("done/1")])
+//!     .then([txn::delete("jobs/1"), txn::put("done/1", "ok")])
+//!     .otherwise([txn::get("done/1")]);
+//! let reply = client.txn(finish).await?;
+//! if !reply.succeeded() {
+//!     println!("not finished here: {:?}", reply.found().next());
+//! }
+//!
+//! // Watch a prefix. With `list_and_watch`, the first events are the present keys.
+//! let mut watch = client.watch_prefix("jobs/").await?;
+//! loop {
+//!     for event in watch.next().await?.events {
+//!         match event.value() {
+//!             Some(value) => println!("{} is {}", event.key().escape_ascii(), value.escape_ascii()),
+//!             None => println!("{} is deleted", event.key().escape_ascii()),
+//!         }
+//!     }
+//! }
+//! # }
+//! ```
+//!
+//! | to do this | call |
+//! |---|---|
+//! | connect | [`KvClient::from_env`], [`KvClientBuilder::from_context`], or [`KvClient::builder`] |
+//! | read and write | [`KvClient::get`], [`KvClient::put`], [`KvClient::delete`], [`KvClient::delete_prefix`] |
+//! | list a prefix | [`KvClient::list`], [`KvClient::keys`], or in bounded memory [`KvClient::pages`] |
+//! | change several keys at once | [`KvClient::txn`], with the module [`txn`] |
+//! | store JSON | [`KvClient::get_json`], [`KvClient::put_json`] |
+//! | write only if no other client has | [`KvClient::create`], [`KvClient::put_if_unchanged`] |
+//! | change a value that others change too | [`KvClient::update`], [`KvClient::try_update`] |
+//! | let a key expire | [`KvClient::put_with_ttl`] |
+//! | see every change | [`KvClient::watch_prefix`], [`KvClient::list_and_watch`], [`KvClient::watch`] |
+//! | keep keys in memory | [`KvClient::mirror`], [`KvClient::mirror_json`] |
+//! | keep keys while the process lives | [`KvClient::register`], [`KvClient::keep_lease`] |
+//! | work in one process at a time | [`KvClient::lock`], [`KvClient::try_lock`], [`KvClient::campaign`] |
+//! | run a job once in each period | [`KvClient::lock_if_due`] |
+//! | see who holds a lock or leads | [`KvClient::holder`], [`KvClient::holder_after`], [`KvClient::locks`] |
+//! | handle an error | [`ClientError::is_outage`], or [`ClientError::code`] with the module [`code`] |
+//! | manage members and users, or restore | [`KvClient::admin`] |
+//!
+//! The other types of requests and replies are in [`model`].
+//!
+//! # A whole service
+//!
+//! This service runs in several copies, and continues while members fail:
 //!
 //! ```no_run
 //! use std::convert::Infallible;
@@ -68,22 +133,6 @@
 //!     }
 //! }
 //! ```
-//!
-//! | to do this | call |
-//! |---|---|
-//! | connect | [`KvClient::from_env`], [`KvClientBuilder::from_context`], or [`KvClient::builder`] |
-//! | read and write | [`KvClient::get`], [`KvClient::put`], [`KvClient::range`], [`KvClient::txn`] |
-//! | store JSON | [`KvClient::get_json`], [`KvClient::put_json`] |
-//! | write only if no other client has | [`KvClient::create`], [`KvClient::put_if_unchanged`] |
-//! | change a value that others change too | [`KvClient::update`] |
-//! | let a key expire | [`KvClient::put_with_ttl`] |
-//! | keep keys in memory, or see every change | [`KvClient::mirror_json`], [`KvClient::watch`] |
-//! | keep keys while the process lives | [`KvClient::register`], [`KvClient::keep_lease`] |
-//! | work in one process at a time | [`KvClient::lock`], [`KvClient::try_lock`], [`KvClient::campaign`] |
-//! | manage members and users, or restore | [`KvClient::admin`] |
-//!
-//! A key is anything that has bytes, such as a `&str` or a `String`. The types of requests and replies are in
-//! [`model`]. The client needs a Tokio runtime.
 //!
 //! # Failover
 //!
