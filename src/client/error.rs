@@ -432,24 +432,12 @@ impl ClientError {
     /// Sets this error's `outcome_unknown`, which says what the request may have changed. Errors without that
     /// field are returned unchanged.
     pub(super) fn with_outcome(mut self, unknown: Option<Effect>) -> Self {
-        match &mut self {
-            Self::Refused { outcome_unknown, .. }
-            | Self::Unreachable { outcome_unknown, .. }
-            | Self::OtherCluster { outcome_unknown, .. }
-            | Self::NotUnderstood { outcome_unknown, .. } => *outcome_unknown = unknown,
-            Self::Busy { .. }
-            | Self::PartlyDeleted { .. }
-            | Self::BrokenOff { .. }
-            | Self::OutOfQueue { .. }
-            | Self::Lost { .. }
-            | Self::Conflict { .. }
-            | Self::Contended { .. }
-            | Self::EmptyPrefix
-            | Self::EmptyName
-            | Self::BadLastStart { .. }
-            | Self::Json(_)
-            | Self::Form(_)
-            | Self::Invalid(_) => {}
+        if let Self::Refused { outcome_unknown, .. }
+        | Self::Unreachable { outcome_unknown, .. }
+        | Self::OtherCluster { outcome_unknown, .. }
+        | Self::NotUnderstood { outcome_unknown, .. } = &mut self
+        {
+            *outcome_unknown = unknown;
         }
         self
     }
