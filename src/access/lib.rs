@@ -19,7 +19,7 @@ mod tcp_socket;
 pub mod tunneled;
 pub mod unix_socket;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use aspen_client::token::HttpToken;
@@ -62,6 +62,7 @@ struct Inner {
     /// A copy of the setting `auth_enabled`, so that an anonymous request takes no lock.
     needs_auth: AtomicBool,
     configured: Mutex<Configured>,
+    reload_count: AtomicU64,
     /// The latest `Declared` settings that this node has confirmed: all their users, roles and grants exist
     /// in the cluster. Set by `note_ensured`.
     ensured: Mutex<Weak<Declared>>,
@@ -108,7 +109,14 @@ impl AccessList {
         let changes = removed.chain(new.without(&old).map(|what| format!("added {what}"))).collect();
         self.0.needs_auth.store(new.declared.enables_auth, Ordering::Relaxed);
         *old = new;
+        self.0.reload_count.fetch_add(1, Ordering::Release);
         Ok(changes)
+    }
+
+    /// How often the settings have been reloaded. A lookup that follows this call sees at least that many
+    /// reloads, so its result stays valid until the count or the auth revision changes.
+    pub fn reload_count(&self) -> u64 {
+        self.0.reload_count.load(Ordering::Acquire)
     }
 
     /// Returns the cluster's time in milliseconds since 1970, or the local time until `follow` is called.

@@ -10,7 +10,7 @@ use aspen_model::{Author, AuthorKind};
 use bytes::Bytes;
 
 use crate::Shared;
-use crate::auth::authenticate::{Caller, Credentials, Who};
+use crate::auth::authenticate::{Caller, Who};
 use crate::error::ApiError;
 use crate::policy::Audience;
 use crate::server::connection::Channel;
@@ -21,7 +21,7 @@ const HASH_DIGITS_COUNT: usize = 16;
 impl Caller {
     /// Returns the stored form of the author of this caller's writes. It is empty for a refused sender.
     pub(crate) fn author(&self) -> Bytes {
-        match (&self.who, &self.credentials().connection.channel) {
+        match (&self.who, &self.connection.channel) {
             (Who::Operator, Channel::InProcess) => Bytes::from_static(&[AuthorKind::Program as u8]),
             (Who::Operator, _) => Bytes::from_static(&[AuthorKind::NodeToken as u8]),
             (Who::Client(client), _) => named(AuthorKind::Client, client.name.as_bytes()),
@@ -54,9 +54,10 @@ pub(crate) struct AuthorFilter {
 
 impl Shared {
     /// Call this after the read, so that the permissions are at least as new as the authors.
-    pub(crate) async fn author_filter(&self, sender: &Credentials) -> Result<AuthorFilter, ApiError> {
-        let own = Author::from_bytes(&self.caller(sender)?.author());
-        let is_auditor = self.caller_among(Audience::AUDITORS, sender).await.is_ok();
+    pub(crate) async fn author_filter(&self, caller: &Caller) -> Result<AuthorFilter, ApiError> {
+        let caller = self.reidentify(caller)?;
+        let own = Author::from_bytes(&caller.author());
+        let is_auditor = self.ensure_among(Audience::AUDITORS, &caller).await.is_ok();
         Ok(AuthorFilter { shown: if is_auditor { AuthorsShown::All } else { AuthorsShown::Own }, own })
     }
 }

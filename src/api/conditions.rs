@@ -4,10 +4,8 @@
 //! An idle stream therefore needs no timer of its own. It wakes when that state changes or the settings are
 //! reloaded, and at each poll while the node is not serving.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_access::declared::Declared;
 use aspen_model::NodeState;
 use aspen_raft::ticks;
 use aspen_service::replica::standing::Standing;
@@ -28,6 +26,8 @@ const STUCK_MAX_COUNT: u64 = 3;
 pub(crate) struct Conditions {
     /// The revision of users, roles and clients.
     auth_revision: u64,
+    /// How often the settings have been reloaded. A reload may revoke the node's token.
+    reload_count: u64,
     /// Polls in a row in which the node was not serving, for example without a leader or with a full disk.
     stuck_count: u64,
     pub(crate) is_ready: bool,
@@ -70,7 +70,7 @@ impl Shared {
     pub(crate) fn conditions(&self) -> Subscription {
         let start = || {
             let (sender, receiver) = watch::channel(Conditions::default().next(&self.api));
-            let polling = publish(self.api.clone(), self.api.access.declared(), sender);
+            let polling = publish(self.api.clone(), sender);
             tokio::spawn(self.api.stopping.clone().run_until_cancelled_owned(polling));
             Subscription(receiver)
         };
@@ -79,6 +79,11 @@ impl Shared {
 }
 
 impl ApiState {
+    /// The version of users, roles and clients that this node knows. It stays 0 with the hiqlite backend.
+    pub(crate) fn auth_revision(&self) -> u64 {
+        self.service.as_ref().map_or_default(|service| service.replica.reader().auth_mark().revision)
+    }
+
     /// Whether this node is healthy: `state` is `Serving`, and so is its standing.
     pub fn is_healthy(&self, state: NodeState) -> bool {
         state == NodeState::Serving && self.standing() == Standing::Serving
@@ -93,26 +98,23 @@ impl ApiState {
 
 impl Conditions {
     fn next(self, api: &ApiState) -> Self {
-        let replica = api.service.as_ref().map(|service| &service.replica);
         let state = api.cluster.status().state;
         let serves = state == NodeState::Serving && api.standing().answers_all();
         Self {
-            auth_revision: replica.map_or(0, |replica| replica.reader().auth_mark().revision),
+            auth_revision: api.auth_revision(),
+            reload_count: api.access.reload_count(),
             stuck_count: if serves { 0 } else { self.stuck_count + 1 },
             is_ready: api.is_ready(state),
         }
     }
 }
 
-async fn publish(api: ApiState, mut declared: Arc<Declared>, sender: watch::Sender<Conditions>) {
+async fn publish(api: ApiState, sender: watch::Sender<Conditions>) {
     while !sender.is_closed() {
         ticks::pause(Duration::from_millis(CONDITIONS_INTERVAL_MS)).await;
-        // A new `Arc` shows that the settings were reloaded. Streams must wake then, because the node's token
-        // may have changed.
-        let declared_before = std::mem::replace(&mut declared, api.access.declared());
         let before = *sender.borrow();
         let now = before.next(&api);
-        if now != before || !Arc::ptr_eq(&declared, &declared_before) {
+        if now != before {
             sender.send_replace(now);
         }
     }

@@ -83,17 +83,15 @@ impl Shared {
 }
 
 impl Node {
-    /// Identifies the sender of a request. If the client requires a leader (`hasleader`), first waits up to
-    /// `LEADER_WAIT_MS` for one, and fails with `NoQuorum` if there is still none. Waiting helps because a
-    /// newly started node finds its leader in a moment, and some clients do not retry.
-    async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, ApiError> {
-        if credentials.needs_leader
-            && !Box::pin(self.service()?.replica.finds_leader_within(LEADER_WAIT)).await
-        {
+    /// Returns `caller` with its current permissions. If the client requires a leader (`hasleader`), first
+    /// waits up to `LEADER_WAIT_MS` for one, and fails with `NoQuorum` if there is still none. Waiting helps
+    /// because a newly started node finds its leader in a moment, and some clients do not retry.
+    async fn caller_with_leader(&self, caller: &Caller) -> Result<Caller, ApiError> {
+        if caller.needs_leader && !Box::pin(self.service()?.replica.finds_leader_within(LEADER_WAIT)).await {
             let reason = "this node has no contact with a leader".to_owned();
             return Err(KvError::NoQuorum { waited_ms: LEADER_WAIT_MS, reason }.into());
         }
-        self.caller(credentials)
+        self.reidentify(caller)
     }
 
     /// Fetches the current users and roles from the leader, so that this node sees changes to them that it

@@ -160,7 +160,7 @@ impl Shared {
             _ => Verdict::Answer,
         };
         let Err(refusal) = self.hold(sender, verdict).await else { return Ok(()) };
-        if self.caller(sender).is_ok_and(|caller| self.ensure_admitted(&caller).is_ok()) {
+        if self.identify(sender).is_ok_and(|caller| self.ensure_admitted(&caller).is_ok()) {
             sender.connection.note_authenticated();
         }
         // A node that is about to serve keeps the connection, on which it may already run other calls.

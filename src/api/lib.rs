@@ -241,6 +241,9 @@ struct Shared {
     has_check_read_failed: [AtomicBool; 2],
     /// Held while a defragmentation runs, so that only one runs at a time.
     defragmenting: Arc<Mutex<()>>,
+    /// How often the credentials of a request have been verified.
+    #[cfg(test)]
+    identified_count: std::sync::atomic::AtomicUsize,
 }
 
 impl Shared {
@@ -303,6 +306,8 @@ impl Api {
             check_reads: Semaphore::new(http::checks::READS_MAX_COUNT),
             has_check_read_failed: Default::default(),
             defragmenting: Arc::default(),
+            #[cfg(test)]
+            identified_count: 0.into(),
         });
         // Keep all middleware in this one layer, because each layer clones the services inside it for every
         // request.
@@ -353,11 +358,11 @@ impl Api {
     /// Runs the handler of a request. etcd's methods are looked up in a table and bypass axum's router, which
     /// allocates 17 times for each request.
     async fn dispatch(self, connection: Arc<Connection>, row: Row, mut request: Request) -> Response {
-        let mut sender = Credentials::of(&request, row, connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
+                let mut sender = Credentials::of(&request, row, connection, &self.shared.api);
                 sender.way = route.way(request.headers());
-                let serve = |request| route.serve(Node(self.shared.clone()), &sender, request);
+                let serve = |caller, request| route.serve(Node(self.shared.clone()), caller, request);
                 let call = route.metrics.begin(sender.trace.began);
                 let (response, elapsed) =
                     middleware::enter(&self.shared, Some(path), &sender, request, serve).await;
@@ -372,7 +377,7 @@ impl Api {
                 (StatusCode::NOT_FOUND, NO_API_V2).into_response()
             }
             None => {
-                request.extensions_mut().insert(sender.clone());
+                request.extensions_mut().insert(connection);
                 let Ok(response) = self.routes.oneshot(request).await;
                 response
             }

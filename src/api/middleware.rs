@@ -2,7 +2,7 @@
 //! and logs and counts the response. It also answers requests that have no handler.
 
 pub(crate) mod cluster_id;
-mod refused_login;
+mod refusal;
 mod request_id;
 
 use std::any::Any;
@@ -12,22 +12,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_client::cluster_header::ClusterHeader;
-use aspen_model::{AuthError, KvError};
+use aspen_model::AuthError;
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 
+use self::refusal::Unadmitted;
 use self::request_id::RequestId;
 use super::{Node, Shared};
 use crate::admission::{body, output};
-use crate::auth::authenticate::Credentials;
-use crate::call_kind::{Need, Way};
+use crate::auth::authenticate::{Caller, Credentials};
+use crate::call_kind::Way;
 use crate::error::ApiError;
-use crate::error::etcd::{counted_status, refused, refused_as_json};
+use crate::error::etcd::counted_status;
 use crate::error::json::InternalCause;
-use crate::etcd::ended_login;
 use crate::gate::lacks_cluster;
 use crate::policy::Audience;
 use crate::row::{Effect, Row, Span};
@@ -41,73 +42,46 @@ pub(crate) async fn layer(State(shared): State<Arc<Shared>>, mut request: Reques
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     let row = route.map_or(Row::UNKNOWN, |route| shared.rows.find(request.method(), route));
-    let sender = request.extensions_mut().get_mut::<Credentials>().expect("each request has its credentials");
-    sender.row = row;
-    let (shared, sender) = (&shared, &sender.clone());
-    let handler = |request| async move {
-        if row.policy.is_admission() {
-            return next.run(request).await;
-        }
-        shared.run_authorized(row.policy, sender, |_| next.run(request)).boxed().await.into_response()
+    let connection = request.extensions_mut().remove().expect("each request has its connection");
+    let (shared, sender) = (&shared, Credentials::of(&request, row, connection, &shared.api));
+    let run = |caller: Caller, mut request: Request| {
+        request.extensions_mut().insert(caller);
+        next.run(request)
     };
-    enter(shared, route, sender, request, handler).await.0
+    let handler = |caller, request| async move {
+        if row.policy.is_admission() {
+            return run(caller, request).await;
+        }
+        shared.run_authorized(&caller, |current| run(current, request)).boxed().await.into_response()
+    };
+    enter(shared, route, &sender, request, handler).await.0
 }
 
-/// Why a request does not reach its handler.
-enum Unadmitted {
-    /// The node's standing refuses it, or keeps the node from confirming its credentials.
-    Standing(ApiError),
-    /// Its sender may not access this node.
-    Sender(ApiError),
-}
-
-/// Checks that the sender may access this node, runs `handler`, and logs and counts the response. Returns the
-/// response, and the time since the request arrived.
+/// Checks that the sender may access this node, runs `handler` for the admitted caller, and logs and counts
+/// the response. Returns the response, and the time since the request arrived.
 pub(crate) async fn enter<F: Future<Output = Response>>(
     shared: &Arc<Shared>,
     route: Option<&str>,
     sender: &Credentials,
     request: Request,
-    handler: impl FnOnce(Request) -> F,
+    handler: impl FnOnce(Caller, Request) -> F,
 ) -> (Response, Duration) {
     let row = &sender.row;
-    let is_of_etcd = sender.way != Way::Own;
     let is_open = row.audience() == Audience::Anyone;
-    let should_be_fast = row.span == Span::Short || (row.span == Span::Stream && is_of_etcd);
+    let should_be_fast = row.span == Span::Short || (row.span == Span::Stream && sender.way != Way::Own);
     let mut pending = sender.trace.begin(route, should_be_fast);
     let sent_id = RequestId::sent(request.headers());
     let is_grpc = is_grpc(request.headers());
     let (head, body) = request.into_parts();
-    let refuse = |error: ApiError| {
-        let of_login = is_of_etcd.then(|| refused_login::response(&error, sender, is_grpc));
-        of_login.flatten().unwrap_or_else(|| error.into_response_as(is_grpc))
-    };
-    let is_gated = is_of_etcd && !is_open && !shared.api.standing().answers_all();
-    let passed = if is_gated { Box::pin(shared.pass_unread(sender)).await } else { Ok(()) };
-    let admitted = match passed {
-        Ok(()) => match shared.admit(&head, sender).await {
-            Ok(()) => Ok(()),
-            Err(ApiError::Kv(error)) if sender.way == Way::Go && lacks_cluster(&error) => {
-                Err(Unadmitted::Standing(Box::pin(shared.refuse_unconfirmed(sender)).await))
-            }
-            Err(error) => Err(Unadmitted::Sender(error)),
-        },
-        Err(refusal) => Err(Unadmitted::Standing(refusal)),
-    };
-    let mut response = match admitted {
-        Err(Unadmitted::Standing(refusal)) if sender.way.is_grpc() => refused(refusal),
-        Err(Unadmitted::Standing(refusal)) => {
-            Box::pin(body::drain_refused(Request::from_parts(head, body))).await;
-            refused_as_json(refusal)
-        }
-        Ok(()) => {
+    let mut response = match pass_and_admit(shared, &head, sender).await {
+        Ok(caller) => {
             // Mark the connection as authenticated, unless the request is a probe or a login. Anyone may send
             // those.
             if !is_open && row.audience() != Audience::Login {
                 sender.connection.note_authenticated();
             }
-            let answered = answer(shared, route, sender, Request::from_parts(head, body), handler).await;
-            let mut response = answered.unwrap_or_else(refuse);
+            let answered = answer(shared, route, &caller, Request::from_parts(head, body), handler).await;
+            let mut response = answered.unwrap_or_else(|error| refusal::response(error, sender, is_grpc));
             // Add the cluster ID header, except for probes and gRPC. Probes must reveal nothing to
             // unauthenticated clients, and etcd's messages already contain the cluster ID.
             if !is_open
@@ -118,31 +92,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             }
             response
         }
-        Err(Unadmitted::Sender(ApiError::Kv(KvError::Auth(AuthError::BadToken))))
-            if is_of_etcd && row.needs[0] == Need::Watch =>
-        {
-            Box::pin(ended_login::cancel_watches(Node(shared.clone()), sender, body)).await
-        }
-        Err(Unadmitted::Sender(refused)) => {
-            let is_for_other_cluster = !is_of_etcd
-                && matches!(
-                    shared.own_cluster.check(&*shared.api.cluster, &head.headers),
-                    Err(ApiError::OtherCluster { .. })
-                );
-            // A client that misses this refusal would not know that it must log in again.
-            if !is_grpc && matches!(refused, ApiError::Kv(KvError::Auth(AuthError::BadToken))) {
-                Box::pin(body::drain_refused(Request::from_parts(head, body))).await;
-            }
-            match refused {
-                // A client must be able to tell this from a revocation, after which it need not try again.
-                ApiError::Kv(KvError::Auth(AuthError::NotAdmitted)) if is_for_other_cluster => {
-                    refuse(ApiError::NotAdmittedByOtherCluster)
-                }
-                ApiError::Kv(error) if is_of_etcd && !is_grpc && error != AuthError::NotAdmitted.into() => {
-                    refused_as_json(error.into())
-                }
-                refused => refuse(refused),
-            }
+        Err(reason) => {
+            Box::pin(reason.refuse(Node(shared.clone()), sender, Request::from_parts(head, body))).await
         }
     };
     if sender.way == Way::Patroni {
@@ -156,6 +107,20 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     }
     note(shared, route, sent_id, status, elapsed, &mut response);
     (response, elapsed)
+}
+
+/// Takes a request through the [gate](crate::gate), if it is for etcd's API, and then through the admission.
+async fn pass_and_admit(shared: &Shared, head: &Parts, sender: &Credentials) -> Result<Caller, Unadmitted> {
+    let is_gated = sender.way != Way::Own && sender.row.audience() != Audience::Anyone;
+    if is_gated && !shared.api.standing().answers_all() {
+        Box::pin(shared.pass_unread(sender)).await.map_err(Unadmitted::Standing)?;
+    }
+    match shared.admit(head, sender).await {
+        Err(ApiError::Kv(error)) if sender.way == Way::Go && lacks_cluster(&error) => {
+            Err(Unadmitted::Standing(Box::pin(shared.refuse_unconfirmed(sender)).await))
+        }
+        admitted => admitted.map_err(Unadmitted::Sender),
+    }
 }
 
 /// Logs a response and counts it in the metrics. Also adds the request ID header if the client has sent an ID
@@ -192,13 +157,13 @@ fn note(
 async fn answer<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
-    sender: &Credentials,
+    caller: &Caller,
     request: Request,
-    handler: impl FnOnce(Request) -> F,
+    handler: impl FnOnce(Caller, Request) -> F,
 ) -> Result<Response, ApiError> {
-    let is_open = sender.row.audience() == Audience::Anyone;
-    if sender.connection.is_for_probe && !is_open && route.is_some() {
-        admit_beyond_limit(shared, sender).boxed().await?;
+    let is_open = caller.row.audience() == Audience::Anyone;
+    if caller.connection.is_for_probe && !is_open && route.is_some() {
+        admit_beyond_limit(shared, caller).boxed().await?;
     }
     if !is_open && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers()) {
         body::drain_refused(request).await;
@@ -207,17 +172,17 @@ async fn answer<F: Future<Output = Response>>(
     // The timeout also covers the arrival of the body.
     let bound = shared.bounds.request_timeout;
     let is_report = request.method() == Method::GET && !is_open;
-    let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
-    let ended = if sender.row.span == Span::Wait {
+    let run = pin!(AssertUnwindSafe(handler(caller.clone(), request)).catch_unwind());
+    let ended = if caller.row.span == Span::Wait {
         tokio::select! {
             ended = run => Some(ended),
-            () = shared.revocation(sender) => return Err(AuthError::NotAdmitted.into()),
+            () = shared.revocation(caller) => return Err(AuthError::NotAdmitted.into()),
         }
     } else {
-        sender.deadline().limit(bound, run).await
+        caller.deadline().limit(bound, run).await
     };
     match ended {
-        Some(Ok(response)) if is_report => output::charge_report(shared, sender, response),
+        Some(Ok(response)) if is_report => output::charge_report(shared, caller, response),
         Some(Ok(response)) => Ok(response),
         Some(Err(panic)) => Err(panicked(&*panic)),
         None => Err(ApiError::timeout(bound)),
@@ -227,16 +192,16 @@ async fn answer<F: Future<Output = Response>>(
 /// Decides whether a request is served on a connection that exceeds the connection limit. Those of monitoring
 /// and operators are, and so are all requests if the node requires a token, because `admit` has then verified
 /// the sender.
-async fn admit_beyond_limit(shared: &Shared, sender: &Credentials) -> Result<(), ApiError> {
-    let is_monitoring = sender.row.audience() == Audience::Monitors;
-    if is_monitoring || take_operator_slot(shared, sender).await || shared.api.access.needs_token() {
+async fn admit_beyond_limit(shared: &Shared, caller: &Caller) -> Result<(), ApiError> {
+    let is_monitoring = caller.row.audience() == Audience::Monitors;
+    if is_monitoring || take_operator_slot(shared, caller).await || shared.api.access.needs_token() {
         return Ok(());
     }
-    match sender.connection.channel {
+    match caller.connection.channel {
         // A client closes its idle connection between two renewals of a long lease.
-        _ if sender.row.effect == Effect::Renews => Ok(()),
+        _ if caller.row.effect == Effect::Renews => Ok(()),
         // The watches of the program that embeds the node may have taken all of its connections.
-        Channel::InProcess if !sender.row.may_idle() => Ok(()),
+        Channel::InProcess if !caller.row.may_idle() => Ok(()),
         Channel::InProcess => Err(ApiError::OpenFull { max_bytes: shared.api.memory.open_bytes }),
         _ => Err(ApiError::ConnectionsFull { max_count: shared.slots.max_count }),
     }
@@ -246,14 +211,14 @@ async fn admit_beyond_limit(shared: &Shared, sender: &Credentials) -> Result<(),
 /// if one is free. Returns whether the connection now has such a slot.
 ///
 /// Requests to the routes that applications use never get a slot, except for the login of `aspen --user`.
-async fn take_operator_slot(shared: &Shared, sender: &Credentials) -> bool {
-    let logs_in = sender.row.audience() == Audience::Login && !sender.way.is_grpc();
-    let is_of_operators = sender.row.span == Span::Long || logs_in;
-    if !is_of_operators || shared.caller_among(Audience::Operators, sender).await.is_err() {
+async fn take_operator_slot(shared: &Shared, caller: &Caller) -> bool {
+    let logs_in = caller.row.audience() == Audience::Login && !caller.way.is_grpc();
+    let is_of_operators = caller.row.span == Span::Long || logs_in;
+    if !is_of_operators || shared.caller_among(Audience::Operators, caller).await.is_err() {
         return false;
     }
     let slot = shared.operator_slots.clone().try_acquire_owned();
-    let own = &sender.connection.operator_slot;
+    let own = &caller.connection.operator_slot;
     own.get().is_some() || slot.is_ok_and(|slot| own.set(slot).is_ok())
 }
 

@@ -88,9 +88,6 @@ impl Policy {
     /// permissions confirmed by the leader.
     pub(crate) const OPERATION: Self = Self(Audience::Operators, Class::Change);
 
-    /// The policy for administrative changes through etcd's API.
-    pub(crate) const ADMINISTRATION: Self = Self(Audience::Administrators, Class::Change);
-
     /// The policy for seeing other clients' names and addresses. It allows the same senders who may list
     /// users.
     pub(crate) const IDENTITIES: Self = Self(Audience::Root, Class::Local);

@@ -1,6 +1,7 @@
 //! The router over fakes: every way that a request can fail, and the bounds.
 
 mod clusters;
+mod identification;
 mod memory;
 mod wire;
 

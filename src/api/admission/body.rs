@@ -29,7 +29,7 @@ use super::input::{BodyBudget, SMALL_MAX_BYTES, UNCHARGED_MAX_BYTES};
 use super::open::Priority;
 use super::stalls;
 use crate::Shared;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::{Caller, Credentials};
 use crate::error::ApiError;
 
 /// Maximum number of bytes that are read and discarded from the body of a refused request. Draining the body
@@ -44,6 +44,9 @@ const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 pub(crate) struct JsonBody<T> {
     pub(crate) value: T,
     pub(crate) held: BodyBudget,
+    /// The sender, with its permissions at the end of the body. A handler with a body must use this caller,
+    /// because the one in the request's extensions may have been revoked meanwhile.
+    pub(crate) caller: Caller,
 }
 
 /// The unparsed bytes of a body, with their reserved memory.
@@ -61,8 +64,7 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         // a cluster with higher limits than this one.
         let limits =
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
-        let sender =
-            request.extensions().get::<Credentials>().expect("each request has its credentials").clone();
+        let sender: Caller = request.extensions_mut().remove().expect("an admitted request has its caller");
         let RawBody { bytes, mut held } =
             RawBody::take(&mut request, shared, &sender, limits.json_max_bytes()).await?;
         sender.trace.note_request_bytes(bytes.len());
@@ -73,10 +75,12 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         let value = parse_json(shared, bytes, text::from_json).await?;
         // Authorize the request again now that its body has arrived. Otherwise a sender could delay the last
         // byte until its permissions were revoked, and still be served.
-        if !sender.row.policy.is_admission() {
-            Box::pin(shared.authorize(sender.row.policy, &sender)).await?;
-        }
-        Ok(Self { value: value?, held })
+        let caller = if sender.row.policy.is_admission() {
+            shared.reidentify(&sender)?
+        } else {
+            Box::pin(shared.authorize(sender.row.policy, &sender)).await?
+        };
+        Ok(Self { value: value?, held, caller })
     }
 }
 

@@ -23,35 +23,33 @@ use crate::server::connection::Channel;
 use crate::{LOGINS_MAX_COUNT, Shared};
 
 impl Shared {
-    /// Refuses a request whose sender may not access this node at all, for example because its token is
-    /// missing or wrong. The route's [`Policy`] then decides what an admitted sender may do.
-    pub(crate) async fn admit(&self, head: &Parts, sender: &Credentials) -> Result<(), ApiError> {
+    /// Identifies the sender of a request, and refuses one who may not access this node at all, for example
+    /// because its token is missing or wrong. The route's policy then decides what the caller may do. On a
+    /// route that needs no credentials, the caller is [unidentified](Caller::unidentified).
+    pub(crate) async fn admit(&self, head: &Parts, sender: &Credentials) -> Result<Caller, ApiError> {
         let audience = sender.row.audience();
-        if audience == Audience::Anyone {
-            return Ok(());
-        }
         // If the request needs no token, refuse it if it comes from another site's web page. Otherwise any
         // page could get access just because the browser runs on this machine, has a client certificate, or
         // uses a tunnel.
         let needs_token = self.needs_token(sender);
-        if !needs_token {
+        if !needs_token && audience != Audience::Anyone {
             cross_site::refuse(head, &sender.connection.channel, &self.api.host_names)?;
         }
-        if audience == Audience::Login {
-            return Ok(());
+        if matches!(audience, Audience::Anyone | Audience::Login) {
+            return Ok(Caller::unidentified(sender));
         }
-        let mut caller = self.caller(sender)?;
+        let mut caller = self.identify(sender)?;
         // The lookup at the connection's start may have failed, for example for lack of file descriptors.
         if caller.who.refusal() == Some(&AuthError::KeysClosed) {
             Box::pin(sender.connection.caller.user()).await.ok();
-            caller = self.caller(sender)?;
+            caller = self.identify(sender)?;
         }
         if let Who::Unconfirmed(reason) = &caller.who {
             Box::pin(self.confirm(&caller, reason)).await?;
-            caller = self.caller(sender)?;
+            caller = self.identify(sender)?;
         }
         caller.who.note_in(&sender.trace);
-        let Err(reason) = self.ensure_admitted(&caller) else { return Ok(()) };
+        let Err(reason) = self.ensure_admitted(&caller) else { return Ok(caller) };
         let problem = match sender.token() {
             None if needs_token => "this node requires a token, but the request has none",
             // Clients of etcd log in again when they get this error.
@@ -67,17 +65,16 @@ impl Shared {
     /// Refuses a sender whose credential is wrong, or who lacks one that its connection requires.
     pub(crate) fn ensure_admitted(&self, caller: &Caller) -> Result<(), AuthError> {
         let Some(reason) = caller.who.refusal() else { return Ok(()) };
-        let sender = caller.credentials();
         let counts_as_anonymous = match reason {
             AuthError::NoUser | AuthError::KeysClosed => true,
             // Monitors for etcd send a user's password, which etcd ignores on these routes.
             AuthError::BadToken => {
-                sender.row.audience() == Audience::Monitors
-                    && !matches!(sender.connection.channel, Channel::Tls(Some(_)))
+                caller.row.audience() == Audience::Monitors
+                    && !matches!(caller.connection.channel, Channel::Tls(Some(_)))
             }
             _ => false,
         };
-        if counts_as_anonymous && !self.needs_token(sender) { Ok(()) } else { Err(reason.clone()) }
+        if counts_as_anonymous && !self.needs_token(caller) { Ok(()) } else { Err(reason.clone()) }
     }
 
     pub(super) fn needs_token(&self, sender: &Credentials) -> bool {
@@ -87,10 +84,9 @@ impl Shared {
     /// Fetches the leader's users and clients, unless the route serves this unconfirmed sender anyway, as
     /// those do that show the status. Fails if the sender must be sent to another member.
     async fn confirm(&self, caller: &Caller, reason: &AuthError) -> Result<(), ApiError> {
-        let sender = caller.credentials();
-        let row = sender.row;
+        let row = caller.row;
         // A watch that waits until the node has caught up identifies its sender again afterwards.
-        let will_wait = sender.will_wait(self.api.standing());
+        let will_wait = caller.will_wait(self.api.standing());
         let audience =
             if row.audience() == Audience::Keys && !will_wait { Audience::Users } else { row.audience() };
         if self.ensure_among(audience, caller).await.is_ok() {
@@ -100,12 +96,12 @@ impl Shared {
         let full = |_| ApiError::TooMany { what: "logins in progress", max_count: LOGINS_MAX_COUNT };
         let _slot = self.logins.try_acquire().map_err(full)?;
         let timeout = self.bounds.request_timeout;
-        let refreshed = sender.deadline().limit(timeout, pin!(self.refresh_unless_cut_off())).await;
+        let refreshed = caller.deadline().limit(timeout, pin!(self.refresh_unless_cut_off())).await;
         match refreshed.ok_or_else(|| ApiError::timeout(timeout))? {
             // The user logs in again, which even a member that is cut off can serve.
             Err(_) if *reason == AuthError::BadToken && self.has_caught_up() => Ok(()),
             // The sender of `aspen init` must learn that only an operator may create the cluster.
-            Err(KvError::NotInitialized) if row.policy == Policy::OPERATION && sender.token().is_none() => {
+            Err(KvError::NotInitialized) if row.policy == Policy::OPERATION && caller.token().is_none() => {
                 Ok(())
             }
             refreshed => Ok(refreshed?),

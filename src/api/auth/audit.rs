@@ -27,7 +27,7 @@ impl Shared {
     /// Returns an `Audit` that records operations under the name of `caller`. The caller must already be
     /// authorized as an administrator.
     pub(crate) fn audit(&self, caller: &Caller) -> Audit {
-        let connection = &caller.credentials().connection;
+        let connection = &caller.connection;
         let mut user = match (&caller.who, connection.caller.user.get()) {
             (Who::Operator, _) if matches!(connection.channel, Channel::InProcess) => "program".to_owned(),
             (Who::Operator, _) => "node token".to_owned(),
@@ -47,7 +47,7 @@ impl FromRequestParts<Arc<Shared>> for Audit {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
-        Ok(shared.audit(&shared.caller(head.extensions.get().expect("each request has its credentials"))?))
+        Ok(shared.audit(head.extensions.get().expect("an admitted request has its caller")))
     }
 }
 

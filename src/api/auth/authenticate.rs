@@ -1,9 +1,14 @@
 //! Identifies the sender of a request by its token. Without a token, the public key or TLS certificate of the
 //! connection identifies the sender.
 //!
+//! A request is identified once, when it is admitted. After each wait, such as for its body or for the
+//! leader, [`Shared::reidentify`] checks that the result is still valid.
+//!
 //! # Invariants
-//! A credential is judged alone: one that is wrong never counts as none. As in etcd, a login is ignored while
-//! authentication is off.
+//! - A credential is judged alone: one that is wrong never counts as none. As in etcd, a login is ignored
+//!   while authentication is off.
+//! - Only a new auth revision or a reload of the settings changes an accepted [`Caller`]. If
+//!   [`Shared::identify`] comes to depend on other state, [`Shared::reidentify`] must compare that state too.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -133,8 +138,8 @@ fn token_in(header: &[u8], audience: Audience) -> Box<[u8]> {
     password().unwrap_or_else(|| Box::from(after("Bearer ").unwrap_or(header)))
 }
 
-/// The sender of a request.
-#[derive(Clone)]
+/// The sender of a request, as this node has identified it from its [`Credentials`].
+#[derive(Clone, derive_more::Deref)]
 pub(crate) struct Caller {
     pub(crate) who: Who,
     /// The client whose `aspen connect` tunnel the request came through, if any. The request is limited to
@@ -143,7 +148,10 @@ pub(crate) struct Caller {
     /// The auth revision (the version of users, roles and clients) that this node had when it identified the
     /// sender.
     pub(crate) auth_revision: u64,
-    credentials: Credentials,
+    /// How often the settings had been reloaded when this node identified the sender.
+    reload_count: u64,
+    #[deref]
+    pub(crate) credentials: Credentials,
 }
 
 #[derive(Clone)]
@@ -181,12 +189,10 @@ impl Who {
 }
 
 impl Caller {
-    pub(crate) fn credentials(&self) -> &Credentials {
-        &self.credentials
-    }
-
-    pub(crate) fn trace(&self) -> &Arc<Trace> {
-        &self.credentials.trace
+    /// A caller without any permissions, whose credentials are verified only by [`Shared::reidentify`].
+    pub(super) fn unidentified(credentials: &Credentials) -> Self {
+        let who = Who::Nobody(AuthError::NoUser);
+        Self { who, through: None, auth_revision: 0, reload_count: 0, credentials: credentials.clone() }
     }
 
     /// Returns the etcd user who sent the request, or `None` for any other kind of sender.
@@ -211,11 +217,25 @@ impl Caller {
 }
 
 impl Shared {
-    /// Identifies the sender of a request.
-    pub(crate) fn caller(&self, credentials: &Credentials) -> Result<Caller, ApiError> {
+    /// Returns `caller` with its current permissions. Its credentials are verified again only if users,
+    /// roles, clients or the settings have changed, or if they were not accepted. A refusal can also end
+    /// because the connection's Unix user becomes known.
+    pub(crate) fn reidentify(&self, caller: &Caller) -> Result<Caller, ApiError> {
+        let is_valid = caller.who.refusal().is_none()
+            && caller.auth_revision == self.api.auth_revision()
+            && caller.reload_count == self.api.access.reload_count();
+        if is_valid { Ok(caller.clone()) } else { self.identify(&caller.credentials) }
+    }
+
+    /// Identifies the sender of a request that is not admitted yet.
+    pub(crate) fn identify(&self, credentials: &Credentials) -> Result<Caller, ApiError> {
+        #[cfg(test)]
+        self.identified_count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let access = &self.api.access;
         let channel = &credentials.connection.channel;
         let reader = self.api.service.as_ref().map(|service| service.replica.reader());
+        // Read both versions before the state that they describe, so that `reidentify` misses no change.
+        let reload_count = access.reload_count();
         let mark = reader.map(|reader| reader.auth_mark()).unwrap_or_default();
         let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
         let mut through = match channel {
@@ -247,7 +267,13 @@ impl Shared {
             (None, _, Some(_)) => Who::Nobody(AuthError::NoUser),
             (_, _, None) => self.without_users(credentials),
         };
-        Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })
+        Ok(Caller {
+            who,
+            through,
+            auth_revision: mark.revision,
+            reload_count,
+            credentials: credentials.clone(),
+        })
     }
 
     /// Judges a sender who is no client, while authentication is off as far as this member knows.

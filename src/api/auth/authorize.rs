@@ -13,7 +13,7 @@ use aspen_model::{AuthError, KvError};
 use aspen_service::Services;
 use futures::FutureExt;
 
-use super::authenticate::{Caller, Credentials, Who};
+use super::authenticate::{Caller, Who};
 use crate::Shared;
 use crate::error::ApiError;
 use crate::policy::{Audience, Class, Policy};
@@ -34,34 +34,33 @@ const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 
 impl Shared {
-    /// Runs `handler` if `policy` allows the sender. For reads and diagnostic requests, authorizes the sender
-    /// again before returning the result.
+    /// Runs `handler` if the route's policy allows the caller. For reads and diagnostic requests, authorizes
+    /// the caller again before returning the result.
     pub(crate) async fn run_authorized<F: Future>(
         &self,
-        policy: Policy,
-        sender: &Credentials,
+        caller: &Caller,
         handler: impl FnOnce(Caller) -> F,
     ) -> Result<F::Output, ApiError> {
-        let caller = self.authorize(policy, sender).await?;
-        let result = handler(caller).await;
-        if let Policy(audience, Class::Diagnosis | Class::Read) = policy {
-            self.caller_among(audience, sender).await?;
+        let current = self.authorize(caller.row.policy, caller).await?;
+        let result = handler(current).await;
+        if let Policy(audience, Class::Diagnosis | Class::Read) = caller.row.policy {
+            self.caller_among(audience, caller).await?;
         }
         Ok(result)
     }
 
-    /// Identifies the sender of a request, and refuses it unless the policy allows it. If newer users or
-    /// clients could change that decision, they are then fetched from the leader as `class` requires, and the
-    /// sender is checked again.
-    pub(crate) async fn authorize(&self, policy: Policy, sender: &Credentials) -> Result<Caller, ApiError> {
+    /// Returns `caller` with its current permissions, or refuses it unless the policy allows it. If newer
+    /// users or clients could change that decision, they are then fetched from the leader as `class`
+    /// requires, and the sender is checked again.
+    pub(crate) async fn authorize(&self, policy: Policy, caller: &Caller) -> Result<Caller, ApiError> {
         let Policy(audience, class) = policy;
-        let caller = self.caller_among(audience, sender).await?;
+        let caller = self.caller_among(audience, caller).await?;
         let is_anonymous = matches!(caller.who, Who::Anyone);
         // A member that has not caught up may not know that authentication is on.
         let may_need_user = is_anonymous
             && matches!(audience, Audience::Users | Audience::AllKeys(_))
             && !self.has_caught_up();
-        let has_login = sender.token().is_some() && !matches!(caller.who, Who::Operator);
+        let has_login = caller.token().is_some() && !matches!(caller.who, Who::Operator);
         let is_revocable =
             audience == Audience::Login || caller.is_user_or_client() || has_login || may_need_user;
         let Some(service) = self.api.service.as_ref().filter(|_| is_revocable) else { return Ok(caller) };
@@ -70,13 +69,13 @@ impl Shared {
             Err(KvError::NotInitialized) if !is_anonymous => {}
             refreshed => refreshed?,
         }
-        self.caller_among(audience, sender).await
+        self.caller_among(audience, &caller).await
     }
 
     /// Removes what only administrators and operators may see from `reports`: the grants that findings name,
     /// and the cluster secret's checksum, which would let any client test guesses of the secret.
-    pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut MemberReport>) {
-        if self.caller_among(Audience::Operators, sender).await.is_ok() {
+    pub(crate) async fn redact(&self, caller: &Caller, reports: Vec<&mut MemberReport>) {
+        if self.caller_among(Audience::Operators, caller).await.is_ok() {
             return;
         }
         for MemberReport { vitals, .. } in reports {
@@ -87,31 +86,26 @@ impl Shared {
         }
     }
 
-    /// Identifies the sender, and refuses it unless it belongs to `audience`. Uses this node's own copy of
-    /// the permissions, without asking the leader.
-    pub(crate) async fn caller_among(
-        &self,
-        audience: Audience,
-        sender: &Credentials,
-    ) -> Result<Caller, ApiError> {
-        let caller = self.caller(sender)?;
+    /// Returns `caller` with its current permissions, or refuses it unless it belongs to `audience`. Uses
+    /// this node's own copy of the permissions, without asking the leader.
+    pub(crate) async fn caller_among(&self, audience: Audience, caller: &Caller) -> Result<Caller, ApiError> {
+        let caller = self.reidentify(caller)?;
         self.ensure_among(audience, &caller).await?;
         Ok(caller)
     }
 
-    pub(super) async fn ensure_among(&self, audience: Audience, caller: &Caller) -> Result<(), ApiError> {
-        let sender = caller.credentials();
+    pub(crate) async fn ensure_among(&self, audience: Audience, caller: &Caller) -> Result<(), ApiError> {
         if audience != Audience::Login {
             self.ensure_admitted(caller)?;
         }
         // Only a request without a credential is judged by its Unix user.
-        let has_credential = caller.is_user_or_client() || sender.token().is_some();
+        let has_credential = caller.is_user_or_client() || caller.token().is_some();
         let may_be_operator = !self.api.access.needs_token() && !has_credential;
         let has_only_socket = matches!(
-            (&caller.who, &sender.connection.channel),
+            (&caller.who, &caller.connection.channel),
             (Who::Anyone, Channel::Unix | Channel::Private)
         );
-        let is_local_operator = || async { may_be_operator && self.ensure_operator(sender).await.is_ok() };
+        let is_local_operator = || async { may_be_operator && self.ensure_operator(caller).await.is_ok() };
         match audience {
             _ if has_only_socket && audience.exceeds_keys() && self.api.access.needs_token() => {
                 self.ensure_administrator(caller).await?;
@@ -123,7 +117,7 @@ impl Shared {
             Audience::AllKeys(access) => self.ensure_all_keys(caller, access)?,
             Audience::Root => caller.ensure_root()?,
             Audience::Operators if may_be_operator && caller.ensure_root().is_err() => {
-                self.ensure_operator(sender).await?;
+                self.ensure_operator(caller).await?;
             }
             Audience::Administrators | Audience::Operators => self.ensure_administrator(caller).await?,
         }
@@ -135,21 +129,19 @@ impl Shared {
             Who::Anyone if self.api.access.needs_token() => Err(ApiError::Unauthorized {
                 problem: "the Unix socket or a client certificate alone does not authorize administrative requests",
             }),
-            Who::Anyone | Who::Nobody(AuthError::KeysClosed) => {
-                self.ensure_operator(caller.credentials()).await
-            }
+            Who::Anyone | Who::Nobody(AuthError::KeysClosed) => self.ensure_operator(caller).await,
             _ => caller.ensure_root(),
         }
     }
 
     /// Refuses the request unless it comes from root or from the Unix user who runs the node. A request that
     /// a proxy has forwarded is always refused.
-    async fn ensure_operator(&self, credentials: &Credentials) -> Result<(), ApiError> {
-        if let Some(header) = credentials.proxy {
+    async fn ensure_operator(&self, caller: &Caller) -> Result<(), ApiError> {
+        if let Some(header) = caller.proxy {
             let reason = format!("the header '{header}' shows that a proxy forwarded the request");
             return Err(ApiError::OperatorUnknown { reason });
         }
-        let user = credentials.connection.caller.user().await;
+        let user = caller.connection.caller.user().await;
         let user = user.map_err(|error| ApiError::OperatorUnknown { reason: error.to_string() })?;
         if is_operator(user) { Ok(()) } else { Err(ApiError::NotOperator { user }) }
     }

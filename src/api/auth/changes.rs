@@ -10,42 +10,34 @@ use aspen_model::{AuthChange, Reply, Request};
 use aspen_store::mvcc::logged::LoggedRequest;
 
 use super::audit::describe;
-use super::authenticate::Credentials;
+use super::authenticate::Caller;
 use crate::Shared;
 use crate::error::ApiError;
-use crate::policy::Policy;
 
 impl Shared {
     /// Writes `change` like [`Self::write_in_turn`], with one audit record for all attempts.
-    pub(crate) async fn change_access(
-        &self,
-        policy: Policy,
-        sender: &Credentials,
-        change: Change,
-    ) -> Result<Reply, ApiError> {
+    pub(crate) async fn change_access(&self, caller: &Caller, change: Change) -> Result<Reply, ApiError> {
         let (action, detail) = describe(&change);
-        let written =
-            self.write_in_turn(policy, sender, Request::new(Op::Auth(AuthChange::new(change))).into());
-        self.audit(&self.caller(sender)?).run(action, &detail, written).await
+        let written = self.write_in_turn(caller, Request::new(Op::Auth(AuthChange::new(change))).into());
+        self.audit(&self.reidentify(caller)?).run(action, &detail, written).await
     }
 
-    /// Writes a change for as long as `policy` allows its sender. A change that another has overtaken waits
-    /// for its turn, and keeps that until it succeeds or its request times out.
+    /// Writes a change for as long as the route's policy allows the caller. A change that another has
+    /// overtaken waits for its turn, and keeps that until it succeeds or its request times out.
     pub(crate) async fn write_in_turn(
         &self,
-        policy: Policy,
-        sender: &Credentials,
+        caller: &Caller,
         change: LoggedRequest,
     ) -> Result<Reply, ApiError> {
         let mut turn = None;
         loop {
-            let caller = self.authorize(policy, sender).await?;
-            match self.api.kv.write(caller.stamp(change.clone())).await.map_err(ApiError::from) {
+            let current = self.authorize(caller.row.policy, caller).await?;
+            match self.api.kv.write(current.stamp(change.clone())).await.map_err(ApiError::from) {
                 Err(refusal) if refusal.is_outdated() => {}
                 written => return Ok(written?.reply),
             }
             if turn.is_none() {
-                turn = Some(sender.deadline().suspend_for(Box::pin(self.access_changes.lock())).await);
+                turn = Some(caller.deadline().suspend_for(Box::pin(self.access_changes.lock())).await);
             }
             // `authorize` asks no leader for an operator, so a lagging member would log the same outdated
             // write again and again. At a member that is cut off, this also ends the wait of each later turn.

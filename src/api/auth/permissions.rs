@@ -121,7 +121,7 @@ impl Permitted<'_> {
         let Some((holder, _)) = self.holders.iter().find(|(_, grants)| !grants.cover(range, access)) else {
             return Ok(());
         };
-        self.caller.trace().note_denied_key(&range.key);
+        self.caller.trace.note_denied_key(&range.key);
         match holder {
             Holder::User(user) => Err(denied_user(user, attempt())),
             Holder::Client(client) => {
@@ -161,7 +161,7 @@ impl Shared {
         check: impl FnOnce(&Caller) -> Result<(), ApiError>,
     ) -> Result<(), ApiError> {
         if self.ensure_current(caller).is_err() {
-            let current = self.caller(caller.credentials())?;
+            let current = self.reidentify(caller)?;
             check(&current)?;
             *caller = current;
         }
@@ -237,7 +237,7 @@ impl Shared {
 
     /// Refuses a write that the caller may not do.
     pub(crate) async fn ensure_allowed(&self, caller: &Caller, request: &Request) -> Result<(), ApiError> {
-        caller.trace().note_write(request);
+        caller.trace.note_write(request);
         if !caller.is_user_or_client() {
             return caller.ensure_user();
         }

@@ -23,7 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Credentials, Node, calls, gateway, needs};
+use super::{Caller, Credentials, Node, calls, gateway, needs};
 use crate::admission::body::{drain_refused, read_more};
 use crate::admission::open::Priority;
 use crate::admission::output::held;
@@ -39,22 +39,16 @@ use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 /// even if every character is escaped.
 pub(super) const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
 
-pub(super) async fn grpc(
-    node: Node,
-    method: &Arc<Method>,
-    sender: &Credentials,
-    request: Request,
-) -> Response {
-    let mut sender = sender.clone();
-    sender.timeout = grpc_timeout(request.headers());
+pub(super) async fn grpc(node: Node, method: &Arc<Method>, mut caller: Caller, request: Request) -> Response {
+    caller.credentials.timeout = grpc_timeout(request.headers());
     let answered = async {
-        let (slot, framed) = receive(&node, &sender, request).await?;
+        let (slot, framed) = receive(&node, &caller, request).await?;
         let message = unframe(&node, framed, ANONYMOUS_MAX_BYTES).await?;
-        let caller = node.caller(&sender)?;
+        let caller = node.reidentify(&caller)?;
         // If the sender of a health check may access this node, mark the connection as authenticated. That
         // lets a load balancer keep its connection although it sends only health checks.
         if method.row.audience() == Audience::Anyone && node.ensure_admitted(&caller).is_ok() {
-            sender.connection.note_authenticated();
+            caller.connection.note_authenticated();
         }
         if let Handler::Streaming(call) = &method.handler {
             let requests = stream::iter([calls::check_stream_message(method, message)]).boxed();
@@ -64,9 +58,9 @@ pub(super) async fn grpc(
             return Ok(responses.boxed());
         }
         let answered = if method.row.audience() == Audience::Login {
-            log_in(&node, method, &sender, message).await?
+            log_in(&node, method, &caller, message).await?
         } else {
-            calls::call(&node, method, &sender, message).await?
+            calls::call(&node, method, &caller, message).await?
         };
         let Answered::Whole(answer, _) = answered else {
             panic!("a method without credentials returned keys");
@@ -79,15 +73,10 @@ pub(super) async fn grpc(
     }
 }
 
-pub(super) async fn json(
-    node: Node,
-    method: &Arc<Method>,
-    sender: &Credentials,
-    request: Request,
-) -> Response {
-    match receive(&node, sender, request).await {
+pub(super) async fn json(node: Node, method: &Arc<Method>, caller: &Caller, request: Request) -> Response {
+    match receive(&node, caller, request).await {
         Ok((_slot, json)) => {
-            gateway::answer(node, method.clone(), sender, json, None).await.unwrap_or_else(refused_as_json)
+            gateway::answer(node, method.clone(), caller, json, None).await.unwrap_or_else(refused_as_json)
         }
         Err(error) => error.into_response(),
     }
@@ -159,20 +148,20 @@ fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
 async fn log_in(
     node: &Node,
     method: &Arc<Method>,
-    sender: &Credentials,
+    caller: &Caller,
     message: Bytes,
 ) -> Result<Answered, ApiError> {
     static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
     let mac = blake3::keyed_hash(&KEY, &message);
-    let failed_login = &sender.connection.failed_login;
+    let failed_login = &caller.connection.failed_login;
     let is_repeated = *lock_anyway(failed_login) == Some(mac);
     if is_repeated {
-        node.pass(sender, Need::Leader).await?;
+        node.pass(caller, Need::Leader).await?;
     }
-    let outcome = calls::call(node, method, sender, message).await;
+    let outcome = calls::call(node, method, caller, message).await;
     let is_in_doubt = outcome.as_ref().is_err_and(needs::lacks_cluster);
     *lock_anyway(failed_login) = is_in_doubt.then_some(mac);
-    match (sender.verdict(node.api.standing(), Need::Leader), outcome) {
+    match (caller.verdict(node.api.standing(), Need::Leader), outcome) {
         (Verdict::Refuse(_, reply), Err(_)) if is_in_doubt => Err(node.refusal(reply)),
         (_, outcome) => outcome,
     }

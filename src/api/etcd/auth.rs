@@ -20,7 +20,6 @@ use super::{Caller, Node};
 use crate::auth::declared::guard;
 use crate::auth::password;
 use crate::error::ApiError;
-use crate::policy::Policy;
 use aspen_access::declared::PASSWORD_MAX_BYTES;
 
 impl Node {
@@ -28,7 +27,7 @@ impl Node {
     /// log. Returns the revision for the response header.
     async fn change(&self, caller: &Caller, change: Change) -> Result<i64, ApiError> {
         guard::ensure_change_lasts(&self.api, &change).await?;
-        Ok(self.change_access(Policy::ADMINISTRATION, caller.credentials(), change).await?.revision)
+        Ok(self.change_access(caller, change).await?.revision)
     }
 }
 

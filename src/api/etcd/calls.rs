@@ -13,7 +13,7 @@ use aspen_model::{KvError, ReplyShare};
 use bytes::Bytes;
 
 use super::method::{Answered, Handler, Method, run};
-use super::{Credentials, Node, needs};
+use super::{Caller, Node, needs};
 use crate::admission::elements::{self, IN_TASK_MAX_FIELDS};
 use crate::error::ApiError;
 use crate::gate::LEADER_WAIT;
@@ -22,29 +22,29 @@ use crate::gate::LEADER_WAIT;
 pub(super) async fn call(
     node: &Node,
     method: &Arc<Method>,
-    sender: &Credentials,
+    caller: &Caller,
     message: Bytes,
 ) -> Result<Answered, ApiError> {
-    sender.trace.note_request_bytes(message.len());
+    caller.trace.note_request_bytes(message.len());
     method.received_bytes.increment(message.len() as u64);
     if !node.api.standing().answers_all() {
-        Box::pin(needs::pass(node, method, sender, message.clone())).await?;
+        Box::pin(needs::pass(node, method, caller, message.clone())).await?;
     }
     if let Some(elements) = method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
-        return call_counted(node, method, sender, message, elements).await;
+        return call_counted(node, method, caller, message, elements).await;
     }
     // The message has more than `IN_TASK_MAX_FIELDS` fields, so other threads count its list elements and run
     // the call.
     let node = node.clone();
     let method = method.clone();
-    let sender = sender.clone();
+    let caller = caller.clone();
     let shared = node.clone();
     let counted = method.clone();
     let bytes = message.clone();
     let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;
     shared
         .large_calls
-        .run(async move { call_counted(&node, &method, &sender, message, elements).await })
+        .run(async move { call_counted(&node, &method, &caller, message, elements).await })
         .await?
 }
 
@@ -57,20 +57,20 @@ pub(super) async fn call(
 async fn call_counted(
     node: &Node,
     method: &Method,
-    sender: &Credentials,
+    caller: &Caller,
     message: Bytes,
     elements: usize,
 ) -> Result<Answered, ApiError> {
     let Handler::Unary(call) = &method.handler else { panic!("a stream was called with one request") };
-    let reserved = elements::reserve(node, sender, elements).await?;
-    let mut result = run(node, sender, message.clone(), call).await;
+    let reserved = elements::reserve(node, caller, elements).await?;
+    let mut result = run(node, caller, message.clone(), call).await;
     if matches!(result, Err(ApiError::Kv(KvError::NotInitialized))) {
         Box::pin(node.service()?.replica.finds_leader_within(LEADER_WAIT)).await;
-        result = run(node, sender, message, call).await;
+        result = run(node, caller, message, call).await;
     }
     let mut answered = result.map_err(|refusal| {
-        sender.trace.note_refusal(&refusal);
-        needs::reconsider(node, method, sender, refusal)
+        caller.trace.note_refusal(&refusal);
+        needs::reconsider(node, caller, refusal)
     })?;
     if let Some(reserved) = reserved {
         let share = match &mut answered {

@@ -25,7 +25,7 @@ impl Node {
     fn members(&self, caller: &Caller) -> Vec<Member> {
         let status = self.api.cluster.status();
         let url = |addr: std::net::SocketAddr| format!("http://{addr}");
-        let connection = &caller.credentials().connection;
+        let connection = &caller.connection;
         let own = status.members.iter().find(|member| member.node_id == status.node_id);
         let advertised = |member: &aspen_model::Member| {
             let urls = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));

@@ -192,8 +192,7 @@ impl Observer {
         let bytes =
             self.queue.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + 2 * kv.value.len()).sum();
         self.charge = None;
-        self.charge =
-            Some(self.node.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?);
+        self.charge = Some(self.node.open.charge(&self.caller.connection, Priority::Stream, bytes)?);
         let leader = self.queue.iter().min_by_key(|kv| kv.create_revision);
         if let Some(leader) = leader
             && self.last_sent.as_ref() != Some(leader)

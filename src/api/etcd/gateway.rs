@@ -21,7 +21,7 @@ use super::framing::Messages;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
 use super::streams::begin;
-use super::{Credentials, Node, calls, json, long_reply};
+use super::{Caller, Node, calls, json, long_reply};
 use crate::admission::body::{RawBody, parse_json};
 use crate::admission::input::BodyBudget;
 use crate::admission::output;
@@ -45,12 +45,12 @@ pub(super) const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE,
 pub(super) async fn serve(
     node: Node,
     method: &Arc<Method>,
-    sender: &Credentials,
+    caller: &Caller,
     mut request: Request,
 ) -> Response {
-    match RawBody::take(&mut request, &node, sender, node.request_limits().json_max_bytes()).await {
+    match RawBody::take(&mut request, &node, caller, node.request_limits().json_max_bytes()).await {
         Ok(RawBody { bytes, held }) => {
-            let answered = answer(node, method.clone(), sender, bytes, Some(held)).await;
+            let answered = answer(node, method.clone(), caller, bytes, Some(held)).await;
             answered.unwrap_or_else(|refusal| refused_as_json(method.refusal(refusal)))
         }
         Err(error) => error.into_response(),
@@ -60,7 +60,7 @@ pub(super) async fn serve(
 pub(super) async fn answer(
     node: Node,
     method: Arc<Method>,
-    sender: &Credentials,
+    caller: &Caller,
     bytes: Bytes,
     mut held: Option<BodyBudget>,
 ) -> Result<Response, ApiError> {
@@ -68,7 +68,7 @@ pub(super) async fn answer(
     let body_bytes = bytes.len();
     let mut messages = parse_json(&node, bytes, move |json| json::decode(&parsed.request, json)).await??;
     let may_last = method.row.span == Span::Wait || matches!(method.handler, Handler::Streaming(_));
-    let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&node, sender, body_bytes));
+    let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&node, caller, body_bytes));
     let held = (lasting.transpose()?, held);
     match &method.handler {
         Handler::Unary(_) => {
@@ -78,7 +78,7 @@ pub(super) async fn answer(
                 )
                 .into());
             };
-            let (answer, share) = match calls::call(&node, &method, sender, message).await? {
+            let (answer, share) = match calls::call(&node, &method, caller, message).await? {
                 Answered::Whole(answer, share) => (answer, share),
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
@@ -110,7 +110,7 @@ pub(super) async fn answer(
                     Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });
             let memory = node.replies.spare.clone();
-            let begun = begin(node, &method, sender, requests.boxed(), call).await;
+            let begun = begin(node, caller, requests.boxed(), call).await;
             Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method, memory)
                 .await)
         }

@@ -23,7 +23,7 @@ use super::long_reply::{self, Chunks};
 use super::method::{Answered, Method, Streaming};
 use super::outgoing::{grpc_response, trailers};
 use super::streams::begin;
-use super::{Credentials, Node, calls, messages_in};
+use super::{Caller, Node, calls, messages_in};
 use crate::admission::body::RawBody;
 use crate::admission::output;
 use crate::admission::sending::Streamed;
@@ -33,7 +33,7 @@ use crate::row::Span;
 pub(super) async fn unary(
     node: Node,
     method: &Arc<Method>,
-    sender: &Credentials,
+    caller: &Caller,
     mut request: Request,
 ) -> Response {
     let max_bytes = framed_max_bytes(&node);
@@ -43,18 +43,18 @@ pub(super) async fn unary(
         let length =
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
-            RawBody::take_framed(&mut request, &node, sender, max_bytes, length).await?;
+            RawBody::take_framed(&mut request, &node, caller, max_bytes, length).await?;
         let message = unframe(&node, bytes, max_bytes).await?;
         held.keep(message.len());
         let _waiting = (method.row.span == Span::Wait)
-            .then(|| held.leave_queue(&node, sender, message.len()))
+            .then(|| held.leave_queue(&node, caller, message.len()))
             .transpose()?;
-        calls::call(&node, method, sender, message).await
+        calls::call(&node, method, caller, message).await
     };
     let (body, share) = match answered.await {
         Ok(Answered::Whole(answer, share)) => {
             let answer = answer.into_bytes();
-            sender.trace.note_response_bytes(answer.len());
+            caller.trace.note_response_bytes(answer.len());
             let share = output::share_of(answer.len(), share);
             let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(succeeded())];
             (Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))), share)
@@ -101,16 +101,16 @@ pub(super) async fn streaming(
     node: Node,
     method: Arc<Method>,
     call: &Streaming,
-    sender: &Credentials,
+    caller: &Caller,
     request: Request,
 ) -> Response {
     // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not
     // set it on a snapshot stream, which holds none of that memory and has its own timeout.
     let streamed = (!method.is_snapshot()).then_some(Extension(Streamed::Messages));
-    let requests = messages_in::messages(node.clone(), sender.clone(), request.into_body());
+    let requests = messages_in::messages(node.clone(), caller.credentials.clone(), request.into_body());
     let checked = method.clone();
     let requests = requests.map(move |message| calls::check_stream_message(&checked, message?)).boxed();
-    match begin(node.clone(), &method, sender, requests, call).boxed().await {
+    match begin(node.clone(), caller, requests, call).boxed().await {
         Ok(responses) => (streamed, grpc_response(&node, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }

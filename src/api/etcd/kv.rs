@@ -46,7 +46,7 @@ impl Node {
     }
 
     async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<Answer, ApiError> {
-        caller.trace().note_key(&request.key);
+        caller.trace.note_key(&request.key);
         self.ensure_may_read(caller, &request.range())?;
         let service = self.service()?;
         let timer = self.api.load.gets.begin();
@@ -63,7 +63,7 @@ impl Node {
         let kv = self.service()?.kv.clone();
         let timer = meter.begin();
         let write = |logged| async move { kv.change_keys(logged).await };
-        let answer = timer.end(write_in_turn(&self.0, caller.credentials(), logged, write).await)?;
+        let answer = timer.end(write_in_turn(&self.0, caller, logged, write).await)?;
         // If permissions have changed since the check above, a write is refused when it is applied from the
         // log. A read-only transaction bypasses the log, so check for such a change here.
         if only_reads {

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use super::framing::{Framed, Messages};
 use super::kv::outcome;
 use super::method::Answered;
-use super::{Caller, Credentials, Node};
+use super::{Caller, Node};
 use crate::admission::open::Priority;
 use crate::error::ApiError;
 
@@ -38,9 +38,9 @@ const RENEWAL_BYTES: usize = 2 * 1024;
 impl Node {
     /// Returns the IDs of all leases. As in etcd, it fails unless the sender may read all keys that are
     /// attached to those leases.
-    pub(crate) async fn list_leases(&self, sender: &Credentials) -> Result<Vec<i64>, ApiError> {
+    pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Vec<i64>, ApiError> {
         let leases = self.service()?.leases.list().await?;
-        self.ensure_may_list(&self.caller(sender)?, &leases).await?;
+        self.ensure_may_list(&self.reidentify(caller)?, &leases).await?;
         Ok(leases)
     }
 
@@ -123,7 +123,7 @@ pub(super) async fn keep_alive(
         async move {
             let _permit = permit;
             allowed?;
-            let renewal = caller.trace().begin_renewal(id);
+            let renewal = caller.trace.begin_renewal(id);
             let renewed = renew(&node, &caller, id).await;
             renewal.end(&renewed);
             let ttl = signed(renewed?);
@@ -162,7 +162,7 @@ pub(super) async fn leases(
     caller: Caller,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, ApiError> {
-    let leases = node.list_leases(caller.credentials()).await?;
+    let leases = node.list_leases(&caller).await?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(LeaseLeasesResponse { header: node.header_now()?, leases })
 }

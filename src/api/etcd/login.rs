@@ -42,7 +42,7 @@ pub(super) async fn authenticate(
     } else {
         log_in_user(&node, &caller, &login).await?
     };
-    caller.credentials().connection.note_authenticated();
+    caller.connection.note_authenticated();
     Ok(AuthenticateResponse { header: node.header_now()?, token })
 }
 
@@ -81,12 +81,12 @@ async fn log_in_user(node: &Node, caller: &Caller, login: &AuthenticateRequest) 
 async fn check(node: &Node, caller: &Caller, login: &AuthenticateRequest) -> Result<Checked, ApiError> {
     let reader = node.service()?.replica.reader();
     // Read the user only after waiting for the login's turn, because the password may change during the wait.
-    let turn = node.login_queue.turn(caller.credentials()).await?;
+    let turn = node.login_queue.turn(caller).await?;
     let view = reader.auth();
     let user = view.user(&login.name)?;
     // Log the name only if such a user exists. An unknown name may be a password that was typed into the
     // wrong field.
-    user.clone().map_or(Who::Anyone, |user| Who::User(user.into())).note_in(caller.trace());
+    user.clone().map_or(Who::Anyone, |user| Who::User(user.into())).note_in(&caller.trace);
     let (password, version) = (login.password.clone(), reader.cluster_version()?);
     let is_right = node.verified_passwords.verify(turn, user.as_ref(), password, version).await?;
     match user {
@@ -101,7 +101,7 @@ async fn check(node: &Node, caller: &Caller, login: &AuthenticateRequest) -> Res
 /// Fetches the leader's users and clients. A member that is cut off holds a login on the JSON gateway, but
 /// fails one over gRPC at once, so that [`super::anonymous`] can send its client elsewhere.
 async fn refresh(node: &Node, caller: &Caller) -> Result<(), ApiError> {
-    if caller.credentials().way.is_grpc() || node.api.service.is_none() {
+    if caller.way.is_grpc() || node.api.service.is_none() {
         Ok(node.refresh_unless_cut_off().await?)
     } else {
         node.refresh_auth().await

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Node};
+use super::{Caller, Node};
 use crate::admission::elements::Shape;
 use crate::error::ApiError;
 use crate::row::{Row, Span};
@@ -83,12 +83,12 @@ impl From<Answer> for Answered {
     }
 }
 
-/// Identifies the sender and runs `call`. If the call fails because users or roles changed while it ran,
-/// fetches the current permissions from the leader and retries, for up to `OUTDATED_MAX_COUNT` attempts in
-/// total.
+/// Runs `call` with the current permissions of `caller`. If the call fails because users or roles changed
+/// while it ran, fetches the current permissions from the leader and retries, for up to `OUTDATED_MAX_COUNT`
+/// attempts in total.
 pub(crate) async fn run<Q: Clone, A, R>(
     node: &Node,
-    sender: &Credentials,
+    caller: &Caller,
     message: Q,
     call: impl Fn(Node, Caller, Q) -> R,
 ) -> Result<A, ApiError>
@@ -97,8 +97,8 @@ where
 {
     let mut attempts = 1;
     loop {
-        let caller = node.caller_with_leader(sender).await?;
-        match call(node.clone(), caller, message.clone()).await {
+        let current = node.caller_with_leader(caller).await?;
+        match call(node.clone(), current, message.clone()).await {
             Err(refusal) if refusal.is_outdated() && attempts < OUTDATED_MAX_COUNT => attempts += 1,
             answer => return answer,
         }

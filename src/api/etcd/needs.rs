@@ -71,13 +71,13 @@ pub(super) async fn pass(
 
 /// Sends a gRPC client elsewhere if its call has failed without an effect, and this node would now refuse it.
 /// A member that is merely cut off keeps the error.
-pub(super) fn reconsider(node: &Node, method: &Method, sender: &Credentials, refusal: ApiError) -> ApiError {
+pub(super) fn reconsider(node: &Node, sender: &Credentials, refusal: ApiError) -> ApiError {
     let Some(service) = node.api.service.as_ref() else { return refusal };
     // A lock, for example, may fail with any error after it has written its key.
-    let writes_at_most_once = !method.row.may_write() || method.row.effect == Effect::WritesKeys;
+    let writes_at_most_once = !sender.row.may_write() || sender.row.effect == Effect::WritesKeys;
     // `anonymous.rs` reconsiders a login itself.
     let may_repeat =
-        method.row.audience() != Audience::Login && writes_at_most_once && lacks_cluster(&refusal);
+        sender.row.audience() != Audience::Login && writes_at_most_once && lacks_cluster(&refusal);
     if !sender.way.is_grpc() || !may_repeat {
         return refusal;
     }

@@ -18,7 +18,7 @@ use super::framing::{Framed, Messages};
 use super::guard::guarded;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Node, anonymous, gateway, grpc};
+use super::{Caller, Node, anonymous, gateway, grpc};
 use crate::admission::elements::Shape;
 use crate::admission::open::Priority;
 use crate::call_kind::{Need, Way};
@@ -68,23 +68,23 @@ impl Route {
         }
     }
 
-    pub(crate) async fn serve(&self, node: Node, sender: &Credentials, request: Request) -> Response {
+    pub(crate) async fn serve(&self, node: Node, caller: Caller, request: Request) -> Response {
         let method = &self.method;
         let is_anonymous = matches!(method.row.audience(), Audience::Login | Audience::Anyone);
         // Box the futures of all calls except unary gRPC. Otherwise they would enlarge this function's future
         // for every put and get.
         match (self.encoding, &method.handler) {
             (Encoding::Grpc, _) if is_anonymous => {
-                anonymous::grpc(node, method, sender, request).boxed().await
+                anonymous::grpc(node, method, caller, request).boxed().await
             }
             (Encoding::Json, _) if is_anonymous => {
-                anonymous::json(node, method, sender, request).boxed().await
+                anonymous::json(node, method, &caller, request).boxed().await
             }
-            (Encoding::Grpc, Handler::Unary(_)) => grpc::unary(node, method, sender, request).await,
+            (Encoding::Grpc, Handler::Unary(_)) => grpc::unary(node, method, &caller, request).await,
             (Encoding::Grpc, Handler::Streaming(call)) => {
-                grpc::streaming(node, method.clone(), call, sender, request).boxed().await
+                grpc::streaming(node, method.clone(), call, &caller, request).boxed().await
             }
-            (Encoding::Json, _) => gateway::serve(node, method, sender, request).boxed().await,
+            (Encoding::Json, _) => gateway::serve(node, method, &caller, request).boxed().await,
         }
     }
 }
@@ -124,7 +124,7 @@ impl Methods {
     {
         let call = move |node: Node, caller: Caller, message| {
             let open = node.open.clone();
-            let connection = caller.credentials().connection.clone();
+            let connection = caller.connection.clone();
             let answered = async move {
                 let answer = Framed::of(&call(node, caller, decode(message)?).await?);
                 let bytes = answer.message().len();

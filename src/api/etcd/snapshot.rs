@@ -36,7 +36,7 @@ pub(super) async fn snapshot(
     };
     let begun = node.service()?.kv.etcd_snapshot(Export { origin, root_password });
     let chunks = node.audit(&caller).run("backup", "", begun).await?;
-    caller.credentials().connection.has_backup.store(true, Ordering::Relaxed);
+    caller.connection.has_backup.store(true, Ordering::Relaxed);
     log_differences(&node)?;
     let header = node.header_applied()?;
     let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {

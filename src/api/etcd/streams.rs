@@ -5,52 +5,52 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::framing::Messages;
-use super::method::{Method, Streaming};
+use super::method::Streaming;
 use super::outgoing::Outgoing;
-use super::{Credentials, Node, needs};
+use super::{Caller, Node, needs};
 use crate::admission::new_streams::NEW_STREAM_WAIT_MS;
 use crate::admission::open::STREAM_BYTES;
 use crate::error::ApiError;
+use crate::row::Span;
 use crate::stream_end::until;
 
 /// Starts a streaming call, which ends if this node's standing no longer allows it.
 pub(super) async fn begin(
     node: Node,
-    method: &Method,
-    sender: &Credentials,
+    caller: &Caller,
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, ApiError> {
-    let [need, _] = sender.row.needs;
+    let [need, _] = caller.row.needs;
     let responses = tokio::select! {
         biased;
-        begun = open(node.clone(), sender, requests, call) => {
-            begun.map_err(|refusal| needs::reconsider(&node, method, sender, refusal))?
+        begun = open(node.clone(), caller, requests, call) => {
+            begun.map_err(|refusal| needs::reconsider(&node, caller, refusal))?
         }
-        end = node.await_end(sender, need) => return Err(end),
+        end = node.await_end(caller, need) => return Err(end),
     };
     // A snapshot that has begun needs its cluster no more.
-    if method.is_snapshot() {
+    if caller.row.span == Span::Long {
         return Ok(responses);
     }
-    let sender = sender.clone();
+    let sender = caller.credentials.clone();
     Ok(until(responses, async move { node.await_end(&sender, need).await }).boxed())
 }
 
 /// Runs a stream's handler, and reserves `STREAM_BYTES` of memory until its responses end or are dropped.
 async fn open(
     node: Node,
-    sender: &Credentials,
+    caller: &Caller,
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, ApiError> {
-    let place = node.await_stream_charge(&sender.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
-    let caller = node.caller_with_leader(sender).await?;
-    let end = node.end_of_stream(sender).map(move |error| {
+    let place = node.await_stream_charge(&caller.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
+    let caller = node.caller_with_leader(caller).await?;
+    let end = node.end_of_stream(&caller).map(move |error| {
         drop(place);
         error.into()
     });
-    let (trace, of_requests) = (sender.trace.clone(), sender.trace.clone());
+    let (trace, of_requests) = (caller.trace.clone(), caller.trace.clone());
     trace.note_stream();
     let requests = requests.inspect_ok(move |message| of_requests.count_message(message.len())).boxed();
     let responses = call(node, caller, requests).await.inspect_err(|refusal| trace.note_refusal(refusal))?;

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::method::run;
-use super::{Caller, Credentials, Node};
+use super::{Caller, Node};
 use crate::admission::open::{CALL_BYTES, Charge, Priority};
 use crate::error::ApiError;
 
@@ -99,11 +99,10 @@ impl Node {
         lease: i64,
         value: Bytes,
     ) -> Result<QueueEntry, ApiError> {
-        let credentials = caller.credentials();
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
         // Write the key in a separate task, which keeps running if the client disconnects. The put may still
         // succeed in that case, and the task's `KeyCleanup` then deletes the key again.
-        let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
+        let entering = tokio::spawn(self.clone().enter(caller.clone(), key, lease, value));
         let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
         let (entry, mut cleanup) = entered?;
         loop {
@@ -116,7 +115,7 @@ impl Node {
                 ..keys_of(name).into()
             };
             let read = |node: Node, caller, request| async move { node.read(&caller, request).await };
-            let found = run(self, credentials, last_two, read).await?;
+            let found = run(self, caller, last_two, read).await?;
             let seen = found.header.map_or(0, |header| header.revision).into();
             let mut last_two = found.kvs.into_iter();
             if last_two.next().is_none_or(|own| own.key != entry.key) {
@@ -138,18 +137,18 @@ impl Node {
     /// key.
     async fn enter(
         self,
-        credentials: Credentials,
+        caller: Caller,
         key: Bytes,
         lease: i64,
         value: Bytes,
     ) -> Result<(QueueEntry, KeyCleanup), ApiError> {
         let bytes = CALL_BYTES + 3 * key.len() + value.len();
-        let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
+        let charge = Some(self.open.charge(&caller.connection, Priority::Stream, bytes)?);
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::owned(key.clone(), value) };
         let put = |node: Node, caller: Caller, request| async move {
             node.put(&caller, request).await.map(|entered| (entered, caller.author()))
         };
-        let (entered, author) = run(&self, &credentials, enter, put).await?;
+        let (entered, author) = run(&self, &caller, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
         // Make the cleanup delete the key only if this put is still its last write. A later write means that

@@ -124,7 +124,7 @@ pub(super) async fn watch(
     let responses = stream::try_unfold(session, |mut session| async move {
         if !std::mem::replace(&mut session.has_begun, true) {
             // Until this node may begin watches, the stream is open, but its requests are not read.
-            Box::pin(session.node.pass(session.caller.credentials(), Need::Watch)).await?;
+            Box::pin(session.node.pass(&session.caller, Need::Watch)).await?;
         }
         Ok(session.next().await?.map(|response| (response, session)))
     });
@@ -209,7 +209,7 @@ impl Session {
             return Ok(());
         }
         let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
-        let connection = &self.caller.credentials().connection;
+        let connection = &self.caller.connection;
         let charge = charge.or_else(|| self.node.open.try_charge_for(connection, Priority::Stream, bytes));
         let Some(charge) = charge else {
             self.deferred = Some(self.defer(create, bytes));
@@ -229,7 +229,7 @@ impl Session {
             deletions: !filters(FilterType::Nodelete),
             with_previous: create.prev_kv,
         };
-        let _open = self.caller.trace().open_watch(&range.key);
+        let _open = self.caller.trace.open_watch(&range.key);
         self.watches
             .insert(watch_id, Options { range, has_fragments: create.fragment, _charge: charge, _open });
         self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
@@ -247,7 +247,7 @@ impl Session {
     /// even if it was resuming it.
     fn defer(&self, create: WatchCreateRequest, bytes: usize) -> Deferred {
         let node = self.node.clone();
-        let connection = self.caller.credentials().connection.clone();
+        let connection = self.caller.connection.clone();
         let charged = async move {
             let charge = node.await_stream_charge(&connection, bytes, NEW_WATCH_WAIT_MS).await?;
             Ok::<_, ApiError>((create, charge))
@@ -258,7 +258,7 @@ impl Session {
     /// Returns the reason why this watch must be refused, or `None` if it can be created.
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
         let reason = if let Err(denied) = self.node.ensure_may_read(&self.caller, range) {
-            self.caller.trace().count_denial(&denied);
+            self.caller.trace.count_denial(&denied);
             cancel_reason(denied)
         } else if create.start_revision < 0 {
             "etcdserver: mvcc: required revision has been compacted".to_owned()
@@ -433,7 +433,7 @@ impl Session {
         if self.node.ensure_current(&self.caller).is_ok() {
             return Ok(());
         }
-        let current = self.node.caller(self.caller.credentials())?;
+        let current = self.node.reidentify(&self.caller)?;
         match (&self.caller.who, current.who.refusal()) {
             // Authentication was turned on. The status `UNAVAILABLE` makes etcd's clients log in and resume
             // their watches.

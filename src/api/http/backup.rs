@@ -33,7 +33,7 @@ use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::admission::elements::Shape;
 use crate::auth::audit::Audit;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 use crate::stream_end::until;
 
@@ -66,14 +66,14 @@ fn choose_format(shared: &Shared, format: Option<u32>, max_format: Option<u32>) 
 /// has a timeout, but the whole backup has none.
 pub(crate) async fn backup(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     audit: Audit,
     headers: HeaderMap,
     QueryParams(query): QueryParams<Query>,
 ) -> Result<impl IntoResponse, ApiError> {
     let format = choose_format(&shared, query.format, query.max_format)?;
     let chunks = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?, format)).await?;
-    Ok(send(&shared, &sender, &headers, chunks))
+    Ok(send(&shared, &caller, &headers, chunks))
 }
 
 #[derive(serde::Deserialize)]
@@ -87,7 +87,7 @@ pub(crate) struct At {
 /// Streams a backup of the state at an earlier revision.
 pub(crate) async fn backup_at(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     audit: Audit,
     headers: HeaderMap,
     QueryParams(At { revision, format, max_format }): QueryParams<At>,
@@ -96,7 +96,7 @@ pub(crate) async fn backup_at(
     let format = choose_format(&shared, format, max_format)?;
     let begun = kv.backup_at(origin(&shared).await?, Revision(revision.get()), format);
     let chunks = audit.run("backup", &format!("of revision {revision}"), begun).await?;
-    Ok(send(&shared, &sender, &headers, chunks))
+    Ok(send(&shared, &caller, &headers, chunks))
 }
 
 async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
@@ -109,9 +109,9 @@ async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
 }
 
 /// Streams a backup until it ends, or until the token of the client that receives it is revoked.
-fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, chunks: BackupStream) -> Response {
-    sender.connection.has_backup.store(true, Ordering::Relaxed);
-    let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
+fn send(shared: &Shared, caller: &Caller, headers: &HeaderMap, chunks: BackupStream) -> Response {
+    caller.connection.has_backup.store(true, Ordering::Relaxed);
+    let revoked = shared.revocation(caller).map(|()| io::Error::other(AuthError::NotAdmitted));
     let kind = [(header::CONTENT_TYPE, "application/octet-stream")];
     let chunks = until(chunks, revoked);
     // An error during the backup is reported in a trailer only if the client has asked for that trailer by
@@ -238,7 +238,7 @@ async fn run_step(
     audit: Audit,
     body: JsonBody<RestoreForm>,
 ) -> Result<Json<RestoreReplyForm>, ApiError> {
-    let JsonBody { value: form, mut held } = body;
+    let JsonBody { value: form, mut held, .. } = body;
     held.elements = shared.replies.reserve_operations(Flow::current(), count_elements(&form)?).await?;
     let mut step = form.into_step()?;
     if let Some(Step::Catalog(catalog)) = &mut step.step

@@ -19,9 +19,8 @@ use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
-use crate::policy::Policy;
 use aspen_access::{CLIENT_TOKEN_PREFIX, generate_client_token, hash_client_token};
 
 /// Default lifetime of the ticket with which a new client registers its public key. It is long enough to
@@ -30,7 +29,6 @@ const TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     body: JsonBody<NewClientForm>,
 ) -> Result<Json<NewClient>, ApiError> {
     shared.service_for("clients")?;
@@ -61,7 +59,7 @@ pub(crate) async fn add(
     ensure_not_configured(&shared, |known| {
         known.name == client.name || known.public_key == client.public_key
     })?;
-    shared.change_access(Policy::OPERATION, &sender, Change::AddClient(client)).await?;
+    shared.change_access(&body.caller, Change::AddClient(client)).await?;
     Ok(Json(answer))
 }
 
@@ -74,7 +72,7 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Result<Json<Clien
 
 pub(crate) async fn revoke(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     PathParam(name): PathParam,
 ) -> Result<Json<Value>, ApiError> {
     shared.service_for("clients")?;
@@ -86,7 +84,7 @@ pub(crate) async fn revoke(
         .find(|client| client.name == name)
         .map(|client| client.public_key.clone());
     let change = Change::RevokeClient(ClientRevocation { name: name.clone() });
-    let revoked = shared.change_access(Policy::OPERATION, &sender, change).await;
+    let revoked = shared.change_access(&caller, change).await;
     // Report an error if this node's settings also declare the client. This node keeps admitting such a
     // client, even after the cluster has revoked it.
     let unconfigured =
@@ -104,7 +102,6 @@ pub(crate) async fn revoke(
 /// Replaces a client's token with one that the sender has generated.
 pub(crate) async fn rotate(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     audit: Audit,
     PathParam(name): PathParam,
     body: JsonBody<RotateTokenForm>,
@@ -119,7 +116,7 @@ pub(crate) async fn rotate(
     ensure_not_configured(&shared, |known| known.name == name)?;
     let logged = in_session(TokenRotation { name: name.clone(), token_hash }.into(), session);
     let rotation = async {
-        match shared.write_in_turn(Policy::OPERATION, &sender, logged).boxed().await {
+        match shared.write_in_turn(&body.caller, logged).boxed().await {
             // A sender that has replaced its own token is refused if this member repeats the write.
             Err(ApiError::Kv(KvError::Auth(AuthError::NotAdmitted)))
                 if shared
@@ -139,7 +136,6 @@ pub(crate) async fn rotate(
 
 pub(crate) async fn change_rights(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     audit: Audit,
     PathParam(name): PathParam,
     body: JsonBody<ChangeRightsForm>,
@@ -155,8 +151,7 @@ pub(crate) async fn change_rights(
     let change = RightsChange { name: name.clone(), removed: remove.into_stored(), added: add.into_stored() };
     let logged = in_session(change.into(), session);
     logged.validate()?;
-    let written =
-        async { ensure_own_reply(&shared.write_in_turn(Policy::OPERATION, &sender, logged).boxed().await?) };
+    let written = async { ensure_own_reply(&shared.write_in_turn(&body.caller, logged).boxed().await?) };
     audit.run("client change", &format!("{name}: {}", differences.join(", ")), written).await?;
     Ok(Json(json!({ "changed": name })))
 }

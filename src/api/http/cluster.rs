@@ -22,7 +22,7 @@ use super::peers::name;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 use crate::policy::Audience;
 
@@ -139,24 +139,24 @@ pub(crate) async fn change_membership(
 /// Returns this node's view of the cluster, and each member's report about itself.
 pub(crate) async fn cluster(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
 ) -> Json<Overview> {
     let (mut nodes, backups) = tokio::join!(shared.api.agents.overview(), backup::status(&shared));
     let reports = nodes.iter_mut().filter_map(|node| node.report.as_mut()).collect();
-    shared.redact(&sender, reports).await;
+    shared.redact(&caller, reports).await;
     Json(Overview::new(shared.api.cluster.status(), nodes, backups))
 }
 
 /// Diagnoses the cluster for `aspen doctor`: which failures it survives, and what to change.
 pub(crate) async fn doctor(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<Json<Diagnosis>, ApiError> {
     let (diagnosis, backups) =
         tokio::join!(shared.api.agents.diagnose(Duration::ZERO), backup::status(&shared));
     let mut diagnosis = diagnosis?;
     diagnosis.backups = backups;
-    if shared.caller_among(Audience::Operators, &sender).await.is_err() {
+    if shared.caller_among(Audience::Operators, &caller).await.is_err() {
         diagnosis.findings.iter_mut().for_each(hide_grants);
     }
     Ok(Json(diagnosis))

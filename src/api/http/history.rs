@@ -17,7 +17,7 @@ use super::kv::page;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::admission::output;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 
 #[derive(Deserialize)]
@@ -61,12 +61,12 @@ impl Between {
 /// Lists who made the revisions between the query parameters `from` and `to`.
 pub(crate) async fn authors(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     QueryParams(between): QueryParams<Between>,
 ) -> Result<Response, ApiError> {
     let (from, to) = between.revisions();
     let (mut found, share) = shared.service_for("authors of revisions")?.past.authors(from, to).await?;
-    let filter = shared.author_filter(&sender).await?;
+    let filter = shared.author_filter(&caller).await?;
     found.spans = filter.apply_to_spans(std::mem::take(&mut found.spans));
     found.authors = filter.shown;
     Ok(page(&found, share))
@@ -85,19 +85,17 @@ pub(crate) async fn times(
 /// Lists one page of the past changes in a key range. The sender must have permission to read that range.
 pub(crate) async fn changes(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     body: JsonBody<HistoryForm>,
 ) -> Result<Response, ApiError> {
-    let JsonBody { value: form, held: _held } = body;
+    let JsonBody { value: form, held: _held, mut caller } = body;
     let encoding = form.encoding;
     let query = form.into_query()?;
-    let mut caller = shared.caller(&sender)?;
     let range = query.range.clone();
-    sender.trace.note_key(&range.key);
+    caller.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let (found, share) = shared.service_for("the history of keys")?.past.history(query).await?;
     shared.ensure_may_still_read(&mut caller, &range)?;
-    let filter = shared.author_filter(&sender).await?;
+    let filter = shared.author_filter(&caller).await?;
     let reply_bytes = found.bytes;
     let answer = move || {
         let mut body = HistoryReplyForm::default();

@@ -9,14 +9,9 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 
 use crate::Shared;
-use crate::auth::authenticate::{Credentials, Who};
-use crate::error::ApiError;
+use crate::auth::authenticate::{Caller, Who};
 
-pub(crate) async fn whoami(
-    State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
-) -> Result<Json<Value>, ApiError> {
-    let caller = shared.caller(&sender)?;
+pub(crate) async fn whoami(Extension(caller): Extension<Caller>) -> Json<Value> {
     let of_roles = |roles| RightsForm { roles, ..RightsForm::default() };
     let mut reply = match &caller.who {
         Who::Operator => json!({ "kind": "node_token", "rights": of_roles(vec!["root".to_owned()]) }),
@@ -38,7 +33,7 @@ pub(crate) async fn whoami(
     if let Some(tunnel) = &caller.through {
         reply["tunnel_rights"] = json!(RightsForm::from(&**tunnel));
     }
-    Ok(Json(reply))
+    Json(reply)
 }
 
 pub(crate) async fn declared(State(shared): State<Arc<Shared>>) -> Json<Value> {

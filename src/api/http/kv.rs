@@ -7,7 +7,6 @@ use aspen_model::request::Op;
 use aspen_model::{
     KvError, RangeRequest, RangeResponse, ReadReply, Reply, ReplyShare, Request, Revision, WriteReply,
 };
-use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use prost::Message;
@@ -16,7 +15,7 @@ use serde::Serialize;
 use crate::admission::body::JsonBody;
 use crate::admission::output;
 use crate::admission::write_window::write_in_turn;
-use crate::auth::authenticate::{Caller, Credentials};
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 use crate::etcd::run;
 use crate::{Node, Shared};
@@ -24,21 +23,16 @@ use crate::{Node, Shared};
 /// Runs one write.
 pub(crate) async fn write(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     body: JsonBody<WriteForm>,
 ) -> Result<Response, ApiError> {
     if body.held.is_large {
-        return shared.large_calls.run(run_write(shared.clone(), sender, body)).await?;
+        return shared.large_calls.run(run_write(shared.clone(), body)).await?;
     }
-    run_write(shared, sender, body).await
+    run_write(shared, body).await
 }
 
-async fn run_write(
-    shared: Arc<Shared>,
-    sender: Credentials,
-    body: JsonBody<WriteForm>,
-) -> Result<Response, ApiError> {
-    let JsonBody { value: form, mut held } = body;
+async fn run_write(shared: Arc<Shared>, body: JsonBody<WriteForm>) -> Result<Response, ApiError> {
+    let JsonBody { value: form, mut held, caller } = body;
     let (encoding, previous) = (form.encoding, form.previous);
     let request = form.into_request()?;
     let only_reads = matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
@@ -52,9 +46,8 @@ async fn run_write(
         let timer = if is_read { node.api.load.gets.begin() } else { node.api.load.puts.begin() };
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
         let kv = node.api.kv.clone();
-        let sender = caller.credentials();
         let write = |logged| async move { kv.write(logged).await };
-        let written = match timer.end(write_in_turn(&node.0, sender, caller.stamp(request), write).await) {
+        let written = match timer.end(write_in_turn(&node.0, &caller, caller.stamp(request), write).await) {
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&node)).await?,
             written => written?,
         };
@@ -67,7 +60,7 @@ async fn run_write(
             if written.reply.replayed { node.ensure_may_replay(&caller, &written.reply) } else { Ok(()) };
         Ok((written, readable))
     };
-    let (WriteReply { reply, share }, readable) = run(&Node(shared), &sender, request, write).await?;
+    let (WriteReply { reply, share }, readable) = run(&Node(shared), &caller, request, write).await?;
     // From here on, every error must say that the write was applied. Otherwise the client would take it for a
     // refusal.
     let write = if reply.replayed { "an earlier write with this session and sequence" } else { "the write" };
@@ -109,19 +102,17 @@ async fn already_compacted(shared: &Shared) -> Result<WriteReply, ApiError> {
 /// Runs one read.
 pub(crate) async fn read(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     body: JsonBody<ReadForm>,
 ) -> Result<Response, ApiError> {
-    let mut form = body.value;
+    let JsonBody { value: mut form, held: _held, mut caller } = body;
     let (encoding, count_only) = (form.encoding, form.count_only);
     // A `RangeRequest` uses revision 0 to mean the newest revision, so it cannot express a read at revision 0
     // itself. If the client asks for revision 0, remove that field from `form`, and let `read_at_zero` serve
     // the read.
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
-    let mut caller = shared.caller(&sender)?;
     let range = request.range();
-    sender.trace.note_key(&range.key);
+    caller.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let timer = shared.api.load.gets.begin();
     let reply = if is_at_zero {

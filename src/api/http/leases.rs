@@ -12,7 +12,7 @@ use axum::{Extension, Json};
 
 use super::extract::{PathParam, QueryParams};
 use crate::admission::body::JsonBody;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 use crate::etcd::{lease, run};
 use crate::policy::Audience;
@@ -25,20 +25,19 @@ fn lease_id(PathParam(id): PathParam) -> Result<i64, ApiError> {
 
 pub(crate) async fn grant(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     body: JsonBody<GrantForm>,
 ) -> Result<Json<LeaseForm>, ApiError> {
     let GrantForm { ttl_s, lease } = body.value;
     let request = LeaseGrantRequest { ttl: signed(ttl_s), id: lease.unwrap_or(0).cast_signed() };
-    let granted = run(&Node(shared), &sender, request, lease::grant).await?;
+    let granted = run(&Node(shared), &body.caller, request, lease::grant).await?;
     Ok(Json(LeaseForm { lease: granted.id.cast_unsigned(), ttl_s: granted.ttl.cast_unsigned() }))
 }
 
 pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<Json<LeasesForm>, ApiError> {
-    let mut leases = Node(shared).list_leases(&sender).await?;
+    let mut leases = Node(shared).list_leases(&caller).await?;
     // Sort by ID. That order does not change when leases are renewed, so the console can show the list in
     // pages.
     leases.sort_unstable();
@@ -54,7 +53,7 @@ pub(crate) struct Encoded {
 
 pub(crate) async fn show(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     QueryParams(Encoded { encoding }): QueryParams<Encoded>,
     id: PathParam,
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
@@ -63,7 +62,7 @@ pub(crate) async fn show(
     shared.service()?.leases.ensure_keys_fit_json(&lease.encoded_keys)?;
     // Look up the sender's permissions only after the read, because this node may have lagged behind a change
     // of permissions when the request arrived.
-    let caller = shared.caller(&sender)?;
+    let caller = shared.reidentify(&caller)?;
     shared.ensure_may_read_attached(&caller, keys_in(&lease.encoded_keys))?;
     let keys = keys_in(&lease.encoded_keys).map(|key| encoding.encode(key, &"keys"));
     let mut form = LeaseLeftForm::default();
@@ -76,10 +75,9 @@ pub(crate) async fn show(
 
 pub(crate) async fn renew(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     id: PathParam,
 ) -> Result<Json<LeaseForm>, ApiError> {
-    let caller = shared.caller(&sender)?;
     shared.ensure_writer(&caller)?;
     let id = lease_id(id)?;
     shared.ensure_may_use_lease(&caller, id).await?;
@@ -100,15 +98,15 @@ pub(crate) struct Audited {
 /// audited. Its sender must be an administrator, or any writer could push all other records out of the log.
 pub(crate) async fn revoke(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     QueryParams(Audited { audit }): QueryParams<Audited>,
     id: PathParam,
 ) -> Result<Json<WriteReplyForm>, ApiError> {
     let (id, node) = (lease_id(id)?, Node(shared.clone()));
     let revoke =
         |node: Node, caller, id| async move { node.revoke(&caller, LeaseRevokeRequest { id }).await };
-    let revocation = Box::pin(run(&node, &sender, id, revoke));
-    let reply = if audit && let Ok(caller) = shared.caller_among(Audience::Operators, &sender).await {
+    let revocation = Box::pin(run(&node, &caller, id, revoke));
+    let reply = if audit && let Ok(caller) = shared.caller_among(Audience::Operators, &caller).await {
         let detail = Box::pin(describe(&shared, id)).await;
         shared.audit(&caller).run("lease revoke", &detail, revocation).await?
     } else {

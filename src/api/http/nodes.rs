@@ -17,7 +17,7 @@ use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 use crate::policy::Policy;
 
@@ -34,8 +34,8 @@ impl FromRequestParts<Arc<Shared>> for TargetNode {
     async fn from_request_parts(head: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
         let PathParam(id) = PathParam::from_request_parts(head, shared).await?;
         if id.parse::<NodeId>().is_ok_and(|id| id != shared.api.cluster.status().node_id) {
-            let sender = head.extensions.get().expect("each request has its credentials");
-            Box::pin(shared.authorize(Policy::OPERATION, sender)).await?;
+            let caller = head.extensions.get().expect("an admitted request has its caller");
+            Box::pin(shared.authorize(Policy::OPERATION, caller)).await?;
         }
         Ok(Self(id))
     }
@@ -44,12 +44,12 @@ impl FromRequestParts<Arc<Shared>> for TargetNode {
 /// Returns a node's report about itself.
 pub(crate) async fn report(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     PathParam(id): PathParam,
 ) -> Result<Json<MemberReport>, ApiError> {
     let take = |reply| if let AgentReply::Report(report) = reply { Ok(*report) } else { Err(reply) };
     let Json(mut report) = ask(&shared, &id, AgentRequest::Report, take).await?;
-    shared.redact(&sender, vec![&mut report]).await;
+    shared.redact(&caller, vec![&mut report]).await;
     Ok(Json(report))
 }
 

@@ -5,15 +5,14 @@ use std::sync::Arc;
 
 use aspen_model::json::{AddPeersForm, KnownPeer, PeersForm};
 use aspen_model::{NodeId, Peer, SecretHash};
+use axum::Json;
 use axum::extract::State;
-use axum::{Extension, Json};
 use futures::future::BoxFuture;
 
 use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
-use crate::auth::authenticate::Credentials;
 use crate::error::{ApiError, PeerError};
 use crate::policy::Policy;
 
@@ -73,7 +72,6 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
 /// invalid, no peer is added.
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
     audit: Audit,
     body: JsonBody<AddPeersForm>,
 ) -> Result<Json<PeersForm>, ApiError> {
@@ -88,7 +86,7 @@ pub(crate) async fn add(
     // the addresses of known peers needs no leader, because that update may be what restores the quorum.
     let keys: Vec<_> = shared.api.peers.known_peers().iter().map(|known| known.public_key).collect();
     if peers.iter().any(|peer| !keys.contains(&peer.info.public_key)) {
-        shared.authorize(Policy::OPERATION, &sender).await?;
+        shared.authorize(Policy::OPERATION, &body.caller).await?;
     }
     let detail = peers.iter().map(name).collect::<Vec<_>>().join(", ");
     audit.run("peer add", &detail, shared.api.peers.add_peers(peers)).await?;

@@ -12,14 +12,13 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use crate::Shared;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 
 pub(crate) async fn readable(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<Json<Value>, ApiError> {
-    let caller = shared.caller(&sender)?;
     let granted = shared.granted_ranges(&caller, Access::Read)?;
     let candidates: BTreeSet<Bytes> =
         granted.into_iter().map(|range| range.key).chain([Bytes::new()]).collect();

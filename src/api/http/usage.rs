@@ -8,7 +8,6 @@ use std::time::Duration;
 use aspen_model::json::{DuForm, KeyName, TopForm, TopReplyForm};
 use aspen_model::{KeyRange, KvError, NodeId, ReplyShare, limits};
 use aspen_store::mutex::lock;
-use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use futures::FutureExt;
@@ -18,7 +17,7 @@ use tokio::time::Instant;
 use super::kv::page;
 use crate::Shared;
 use crate::admission::body::JsonBody;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 use crate::policy::Policy;
 use crate::traffic::ranking::Ranking;
@@ -74,13 +73,12 @@ impl Turns {
 /// Measures the clients' requests on all members for the requested duration, and ranks them for `aspen top`.
 pub(crate) async fn top(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
-    JsonBody { value: form, held }: JsonBody<TopForm>,
+    JsonBody { value: form, held, caller }: JsonBody<TopForm>,
 ) -> Result<Response, ApiError> {
     drop(held);
     shared.service_for("the load by client")?;
-    let counting = async { join_or_begin(&shared, &sender, &form).await?.await.ok_or(ApiError::Panicked) };
-    let members = if_readable(&shared, &sender, &form.prefix, counting).await?;
+    let counting = async { join_or_begin(&shared, &caller, &form).await?.await.ok_or(ApiError::Panicked) };
+    let members = if_readable(&shared, &caller, &form.prefix, counting).await?;
     if members.is_empty() {
         return Err(KvError::NotInitialized.into());
     }
@@ -90,7 +88,7 @@ pub(crate) async fn top(
     }
     let mut reply = ranking.reply;
     reply.duration_ms = u64::try_from(form.duration().as_millis()).unwrap_or(u64::MAX);
-    if shared.authorize(Policy::IDENTITIES, &sender).await.is_err() {
+    if shared.authorize(Policy::IDENTITIES, &caller).await.is_err() {
         reply.clients.clear();
         reply.connections.clear();
     }
@@ -100,24 +98,23 @@ pub(crate) async fn top(
 /// Adds up the sizes of the keys under a prefix, and of their history, for `aspen du`.
 pub(crate) async fn du(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
-    JsonBody { value: form, held }: JsonBody<DuForm>,
+    JsonBody { value: form, held, caller }: JsonBody<DuForm>,
 ) -> Result<Response, ApiError> {
     drop(held);
     let service = shared.service_for("the sizes of prefixes")?;
     let sizes = Box::pin(async {
-        let _turn = await_turn(&shared, &sender).await?;
+        let _turn = await_turn(&shared, &caller).await?;
         let until = Instant::now() + Duration::from_millis(SIZES_TIMEOUT_MS);
         Ok(service.past.sizes(&form.prefix, until).await?)
     });
-    Ok(page(&if_readable(&shared, &sender, &form.prefix, sizes).await?, ReplyShare::default()))
+    Ok(page(&if_readable(&shared, &caller, &form.prefix, sizes).await?, ReplyShare::default()))
 }
 
-async fn join_or_begin(shared: &Shared, sender: &Credentials, form: &TopForm) -> Result<Counts, ApiError> {
+async fn join_or_begin(shared: &Shared, caller: &Caller, form: &TopForm) -> Result<Counts, ApiError> {
     if let Some(counts) = shared.usage_turns.join(form) {
         return Ok(counts);
     }
-    let turn = await_turn(shared, sender).await?;
+    let turn = await_turn(shared, caller).await?;
     Ok(shared.usage_turns.join(form).unwrap_or_else(|| {
         let agents = shared.api.agents.clone();
         let asked = form.clone();
@@ -131,23 +128,23 @@ async fn join_or_begin(shared: &Shared, sender: &Credentials, form: &TopForm) ->
     }))
 }
 
-async fn await_turn(shared: &Shared, sender: &Credentials) -> Result<Permit, ApiError> {
+async fn await_turn(shared: &Shared, caller: &Caller) -> Result<Permit, ApiError> {
     let Turns { root, others, .. } = &shared.usage_turns;
-    let queue = if shared.caller(sender)?.ensure_root().is_ok() { root } else { others };
-    let turn = Box::pin(queue.acquire(sender.flow(), 1, shared.bounds.request_timeout));
+    let queue = if caller.ensure_root().is_ok() { root } else { others };
+    let turn = Box::pin(queue.acquire(caller.flow(), 1, shared.bounds.request_timeout));
     let refusal = ApiError::TooMany { what: "measurements of load or sizes", max_count: TURNS_MAX_COUNT };
-    sender.deadline().suspend_for(turn).await.ok_or(refusal)
+    caller.deadline().suspend_for(turn).await.ok_or(refusal)
 }
 
 /// Runs `measurement` and returns its result. Checks both before and after it that the sender may read the
 /// keys under `prefix`.
 async fn if_readable<T>(
     shared: &Shared,
-    sender: &Credentials,
+    caller: &Caller,
     prefix: &KeyName,
     measurement: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
-    let mut caller = shared.caller(sender)?;
+    let mut caller = caller.clone();
     let range = KeyRange::prefix(&prefix.bytes);
     shared.ensure_may_read(&caller, &range)?;
     let measured = measurement.await?;

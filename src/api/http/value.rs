@@ -18,7 +18,7 @@ use serde::Deserialize;
 use super::extract::QueryParams;
 use crate::Shared;
 use crate::admission::output;
-use crate::auth::authenticate::Credentials;
+use crate::auth::authenticate::Caller;
 use crate::error::ApiError;
 
 const HEADERS: [(HeaderName, &str); 6] = [
@@ -43,15 +43,14 @@ pub(crate) struct Asked {
 
 pub(crate) async fn get(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(mut caller): Extension<Caller>,
     headers: HeaderMap,
     QueryParams(Asked { key, encoding }): QueryParams<Asked>,
 ) -> Result<Response, ApiError> {
     let request = RangeRequest::get(encoding.decode(key, &"key")?);
     request.validate()?;
     let range = request.range();
-    let mut caller = shared.caller(&sender)?;
-    sender.trace.note_key(&range.key);
+    caller.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let timer = shared.api.load.gets.begin();
     let reply = timer.end(shared.api.kv.read(request).await)?;

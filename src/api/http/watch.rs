@@ -23,7 +23,7 @@ use super::extract::QueryParams;
 use crate::Shared;
 use crate::admission::open::{Charge, Priority, STREAM_BYTES};
 use crate::admission::sending::Streamed;
-use crate::auth::authenticate::{Caller, Credentials};
+use crate::auth::authenticate::Caller;
 use crate::call_kind::Need;
 use crate::error::ApiError;
 use crate::traffic::OpenWatch;
@@ -68,13 +68,13 @@ struct EventStream {
 /// revision.
 pub(crate) async fn watch(
     State(shared): State<Arc<Shared>>,
-    Extension(sender): Extension<Credentials>,
+    Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     QueryParams(form): QueryParams<WatchForm>,
 ) -> Result<Response, ApiError> {
     let range = form.range()?;
-    shared.pass(&sender, Need::Watch).await?;
-    let caller = shared.caller(&sender)?;
+    shared.pass(&caller, Need::Watch).await?;
+    let caller = shared.reidentify(&caller)?;
     shared.ensure_may_read(&caller, &range)?;
     // `Last-Event-ID` overrides the parameter `from`, because a browser that reconnects sends the original
     // URL again.
@@ -84,7 +84,7 @@ pub(crate) async fn watch(
     };
     let reader = shared.service()?.replica.reader();
     let leader_reads = &shared.service()?.leader_reads;
-    if sender.needs_leader {
+    if caller.needs_leader {
         leader_reads.refresh().await?;
     }
     // This node may have forwarded a reply from the leader to a client before applying that reply's revision
@@ -104,8 +104,8 @@ pub(crate) async fn watch(
             return Err(KvError::FutureRevision { requested, current }.into());
         }
     }
-    let _charge = shared.open.charge(&sender.connection, Priority::Stream, STREAM_BYTES)?;
-    let _open = sender.trace.open_watch(&range.key);
+    let _charge = shared.open.charge(&caller.connection, Priority::Stream, STREAM_BYTES)?;
+    let _open = caller.trace.open_watch(&range.key);
     let mut changes = reader.watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
     let newest = changes.add(0, watched, from);
@@ -113,7 +113,7 @@ pub(crate) async fn watch(
     // revision.
     let sent = from.map_or(newest, |from| Revision(from.0 - 1));
     let stopping = shared.api.stopping.clone();
-    let revoked = shared.revocation(&sender).boxed();
+    let revoked = shared.revocation(&caller).boxed();
     let encoding = form.encoding;
     let ready = VecDeque::new();
     let events = EventStream {

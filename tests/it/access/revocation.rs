@@ -3,11 +3,13 @@
 mod every_route;
 mod new_credentials;
 
+use std::io::Write;
+
 use serde_json::{Value, json};
 
 use crate::support::bearer::{begin, headers, post, read_until, text};
 use crate::support::cluster::Cluster;
-use crate::support::http::request;
+use crate::support::http::{connect, request};
 use crate::support::node::Node;
 use crate::support::wait_until;
 
@@ -85,6 +87,37 @@ async fn a_user_reads_nothing_once_his_role_is_revoked_also_from_members_that_la
         assert_eq!(ask(), 403, "in round {round}");
         guarded.administer("auth/user/grant", &json!({"user": "ann", "role": "reader"}));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_password_refuses_the_requests_whose_bodies_are_still_arriving() {
+    let guarded = Guarded::start(1).await;
+    let key = json!({"key": text("a")});
+    let begun = [
+        ("/write", json!({"put": {"key": "a", "value": ""}})),
+        ("/read", json!({"get": {"key": "a"}})),
+        ("/leases", json!({"ttl_s": 60})),
+        ("/du", json!({"prefix": "a"})),
+        ("/v3/kv/put", key.clone()),
+        ("/v3/kv/range", key.clone()),
+        ("/v3/watch", json!({"create_request": key})),
+        ("/v3/maintenance/status", json!({})),
+    ]
+    .map(|(path, body)| {
+        let (mut stream, body) = (connect(guarded.cluster.nodes[0].http()), body.to_string());
+        let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue");
+        write!(stream, "{head}\r\n{}content-length: {}\r\n\r\n", headers(&guarded.ann), body.len()).unwrap();
+        // The node asks for the body only after it has admitted the request.
+        read_until(&mut stream, "100 Continue\r\n\r\n");
+        (path, stream, body)
+    });
+    guarded.administer("auth/user/changepw", &json!({"name": "ann", "password": "new"}));
+    for (path, mut stream, body) in begun {
+        stream.write_all(body.as_bytes()).unwrap();
+        let answer = read_until(&mut stream, "\r\n");
+        assert!(answer.starts_with("HTTP/1.1 401"), "{path}: {answer}");
+    }
+    assert_eq!(guarded.version("a"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
