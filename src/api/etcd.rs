@@ -128,19 +128,21 @@ const RANGE: Row = Row::keys(Effect::ReadsKeys).needs_only(Need::State, needs::r
 const WRITE: Row = Row::keys(Effect::WritesKeys);
 const TXN: Row = WRITE.needs_only(Need::State, needs::txn);
 /// The handler checks a watch's permissions, because etcd's clients expect a refusal as a message.
-const WATCH: Row = Row::reads(Keys, Diagnosis).stream(Need::Watch);
+const WATCH: Row = Row { is_etcd_watch: true, ..Row::reads(Keys, Diagnosis).stream(Need::Watch) };
 const CHANGE: Row = Row::keys(Effect::Changes);
 const REVOKE: Row = Row::changes(Users, Change);
-/// A renewal may be repeated, so it counts as a read.
-const KEEP_ALIVE: Row = Row::reads(Users, Change).stream(Need::LeaderStream);
+const KEEP_ALIVE: Row =
+    Row { effect: Effect::Renews, ..Row::reads(Users, Change).stream(Need::LeaderStream) };
 const READ: Row = Row::reads(Users, Read);
 const MEMBERS: Row = Row::reads(Users, Diagnosis).needs_only(Need::Members, needs::member_list);
 const STATUS: Row = Row::reads(Users, Diagnosis).needs(Need::Nothing);
 const ALARM: Row = Row::changes(Users, Diagnosis).needs(Need::Nothing);
 const HASH: Row = Row::reads(AllKeys(Access::Read), Diagnosis).needs(Need::Nothing);
 const DEFRAGMENT: Row = Row::changes(AllKeys(Access::Write), Repair).needs(Need::Nothing).waits();
-const SNAPSHOT: Row = Row::reads(Administrators, Read).needs(Need::LeaderStream).long();
-const LOGIN: Row = Row::reads(Login, Diagnosis).needs_only(Need::Nothing, needs::login);
+const SNAPSHOT: Row =
+    Row { is_download: true, need: Need::LeaderStream, ..Row::reads(Administrators, Read).of_operators() };
+const LOGIN: Row =
+    Row { may_refuse_reply: false, ..Row::reads(Login, Diagnosis).needs_only(Need::Nothing, needs::login) };
 const ADMIN: Row = Row::changes(Administrators, Change);
 /// No member serves such a call.
 const UNSERVED: Row = ADMIN.needs(Need::Nothing);

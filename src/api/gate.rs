@@ -133,14 +133,14 @@ impl Credentials {
 
     /// Whether the call waits for another standing without a timeout, whatever its message says.
     pub(crate) fn will_wait(&self, standing: Standing) -> bool {
-        self.verdict(standing, self.row.needs[0]) == Verdict::Wait
+        self.verdict(standing, self.row.need) == Verdict::Wait
     }
 
     /// Ends the connection if this refused call is a watch of the Go client. That client logs in before it
     /// opens a stream. With two connections, which it uses in turn, it would log in on the other one and come
     /// back here forever. A new connection changes its order.
     fn end_connection_of_go_watch(&self) {
-        if self.way == Way::Go && self.row.needs[0] == Need::Watch {
+        if self.way == Way::Go && self.row.is_etcd_watch {
             self.connection.end_gracefully();
         }
     }
@@ -155,7 +155,8 @@ impl Shared {
     /// Holds or refuses a call of etcd's API before its credentials are checked, if its message cannot change
     /// that. A watch that has to wait passes, because only an admitted client may wait without a timeout.
     pub(crate) async fn pass_unread(&self, sender: &Credentials) -> Result<(), ApiError> {
-        let verdict = |standing| match sender.row.needs.map(|need| sender.verdict(standing, need)) {
+        let verdict = |standing| match sender.row.possible_needs().map(|need| sender.verdict(standing, need))
+        {
             [least @ Verdict::Refuse(..), most] if least == most => least,
             _ => Verdict::Answer,
         };
@@ -208,10 +209,10 @@ impl Shared {
     }
 
     /// Waits until this node's standing ends a stream of `sender`, and returns the error for the client.
-    pub(crate) async fn await_end(&self, sender: &Credentials, need: Need) -> ApiError {
+    pub(crate) async fn await_end(&self, sender: &Credentials) -> ApiError {
         let Some(service) = &self.api.service else { return std::future::pending().await };
-        let end = |standing| end_of(standing, sender.way, need, sender.needs_leader);
-        let is_leaders_watch = need == Need::Watch && sender.needs_leader && sender.way != Way::Own;
+        let end = |standing| end_of(standing, sender.way, sender.row.need, sender.needs_leader);
+        let is_leaders_watch = sender.row.is_etcd_watch && sender.needs_leader;
         let reply = tokio::select! {
             biased;
             standing = service.replica.await_standing(|standing| end(standing).is_some()) => end(standing),

@@ -31,7 +31,7 @@ use crate::error::etcd::counted_status;
 use crate::error::json::InternalCause;
 use crate::gate::lacks_cluster;
 use crate::policy::Audience;
-use crate::row::{Effect, Row, Span};
+use crate::row::{OverLimit, Row};
 use crate::server::connection::Channel;
 
 /// The middleware for the routes of Aspen's own API. It checks the sender's credentials and permissions, runs
@@ -68,8 +68,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
 ) -> (Response, Duration) {
     let row = &sender.row;
     let is_open = row.audience() == Audience::Anyone;
-    let should_be_fast = row.span == Span::Short || (row.span == Span::Stream && sender.way != Way::Own);
-    let mut pending = sender.trace.begin(route, should_be_fast);
+    let mut pending = sender.trace.begin(route, row.logs_if_slow);
     let sent_id = RequestId::sent(request.headers());
     let is_grpc = is_grpc(request.headers());
     let (head, body) = request.into_parts();
@@ -173,13 +172,13 @@ async fn answer<F: Future<Output = Response>>(
     let bound = shared.bounds.request_timeout;
     let is_report = request.method() == Method::GET && !is_open;
     let run = pin!(AssertUnwindSafe(handler(caller.clone(), request)).catch_unwind());
-    let ended = if caller.row.span == Span::Wait {
+    let ended = if caller.row.has_timeout {
+        caller.deadline().limit(bound, run).await
+    } else {
         tokio::select! {
             ended = run => Some(ended),
             () = shared.revocation(caller) => return Err(AuthError::NotAdmitted.into()),
         }
-    } else {
-        caller.deadline().limit(bound, run).await
     };
     match ended {
         Some(Ok(response)) if is_report => output::charge_report(shared, caller, response),
@@ -189,19 +188,17 @@ async fn answer<F: Future<Output = Response>>(
     }
 }
 
-/// Decides whether a request is served on a connection that exceeds the connection limit. Those of monitoring
-/// and operators are, and so are all requests if the node requires a token, because `admit` has then verified
-/// the sender.
+/// Decides whether a request is served on a connection that exceeds the connection limit. Its row's
+/// [`OverLimit`] decides, unless the node requires a token. Then all requests are served, because `admit` has
+/// then verified the sender.
 async fn admit_beyond_limit(shared: &Shared, caller: &Caller) -> Result<(), ApiError> {
-    let is_monitoring = caller.row.audience() == Audience::Monitors;
-    if is_monitoring || take_operator_slot(shared, caller).await || shared.api.access.needs_token() {
+    let is_served = caller.row.over_limit == OverLimit::Served;
+    if is_served || take_operator_slot(shared, caller).await || shared.api.access.needs_token() {
         return Ok(());
     }
     match caller.connection.channel {
-        // A client closes its idle connection between two renewals of a long lease.
-        _ if caller.row.effect == Effect::Renews => Ok(()),
         // The watches of the program that embeds the node may have taken all of its connections.
-        Channel::InProcess if !caller.row.may_idle() => Ok(()),
+        Channel::InProcess if !caller.row.may_idle => Ok(()),
         Channel::InProcess => Err(ApiError::OpenFull { max_bytes: shared.api.memory.open_bytes }),
         _ => Err(ApiError::ConnectionsFull { max_count: shared.slots.max_count }),
     }
@@ -213,7 +210,7 @@ async fn admit_beyond_limit(shared: &Shared, caller: &Caller) -> Result<(), ApiE
 /// Requests to the routes that applications use never get a slot, except for the login of `aspen --user`.
 async fn take_operator_slot(shared: &Shared, caller: &Caller) -> bool {
     let logs_in = caller.row.audience() == Audience::Login && !caller.way.is_grpc();
-    let is_of_operators = caller.row.span == Span::Long || logs_in;
+    let is_of_operators = caller.row.over_limit == OverLimit::OperatorSlot || logs_in;
     if !is_of_operators || shared.caller_among(Audience::Operators, caller).await.is_err() {
         return false;
     }

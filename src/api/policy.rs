@@ -19,8 +19,7 @@ pub(crate) enum Audience {
     /// Every sender with a valid token, public key or certificate. Senders who have not logged in are
     /// included if the node has no token of its own, or if they use the Unix socket.
     Admitted,
-    /// Like [`Self::Admitted`], for monitoring tools. The route accepts basic authentication, and is served
-    /// even when the node has reached its limit on connections.
+    /// Like [`Self::Admitted`], for monitoring tools. The route accepts basic authentication.
     Monitors,
     /// Like [`Self::Users`], but the handler refuses the others, together with its check of their keys.
     Keys,

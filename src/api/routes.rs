@@ -15,19 +15,24 @@ use crate::http::{
 };
 use crate::policy::Audience::{self, Admitted, Monitors, Operators, Root, Users, UsersOrOperators};
 use crate::policy::Class::{Change, Diagnosis, Local, Read, Repair};
-use crate::row::{Effect, Row};
+use crate::row::{Effect, OverLimit, Row};
 use crate::{Shared, console, middleware, openapi};
 
 type State = Arc<Shared>;
 
 /// Probes and metrics must answer at once, so they do not ask the leader for permissions.
-const MONITORING: Row = Row::reads(Monitors, Local).long();
-const STATUS: Row = Row::reads(Admitted, Diagnosis).long();
+const MONITORING: Row = Row { over_limit: OverLimit::Served, ..Row::reads(Monitors, Local).slow() };
+const STATUS: Row = Row::reads(Admitted, Diagnosis).of_operators();
 /// These routes reveal no keys, and every reply shows the revision anyway.
-const REVISIONS: Row = Row::reads(UsersOrOperators, Read).long();
-const INSPECTION: Row = Row::reads(Operators, Read).long();
-const OPERATION: Row = Row::changes(Operators, Change).long();
-const REPAIR: Row = Row::changes(Operators, Repair).long();
+const REVISIONS: Row = Row::reads(UsersOrOperators, Read).of_operators();
+const INSPECTION: Row = Row::reads(Operators, Read).of_operators();
+const OPERATION: Row = Row { denies_before_init: true, ..Row::changes(Operators, Change).of_operators() };
+const REPAIR: Row = Row::changes(Operators, Repair).of_operators();
+/// A backup may come from a cluster with higher limits than this one.
+const RESTORE: Row = Row { has_highest_limits: true, ..OPERATION };
+/// A client closes its idle connection between two renewals of a long lease, so a full node must serve a new
+/// one.
+const RENEW: Row = Row { effect: Effect::Renews, over_limit: OverLimit::Served, ..Row::reads(Users, Change) };
 
 /// Returns the routes for health probes and `/version`. Both the client port and the metrics port serve them.
 pub(crate) fn probes() -> Routes {
@@ -42,7 +47,6 @@ pub(crate) fn probes() -> Routes {
 
 /// Returns all routes of the client port that are not etcd's.
 pub(crate) fn all() -> Routes {
-    let renewal = Row { effect: Effect::Renews, ..Row::changes(Users, Change) };
     probes()
         .get("/activity", MONITORING, health::activity)
         .get("/metrics", MONITORING, health::metrics)
@@ -50,25 +54,25 @@ pub(crate) fn all() -> Routes {
         .post("/write", Row::keys(Effect::WritesKeys), kv::write)
         .post("/read", Row::keys(Effect::ReadsKeys), kv::read)
         .get("/value", Row::keys(Effect::ReadsKeys), value::get)
-        .get("/watch", Row::reads(Users, Diagnosis).stream(Need::Watch), watch::watch)
+        .get("/watch", Row::reads(Users, Diagnosis).stream(Need::Watch).slow(), watch::watch)
         .post("/history", Row::reads(Users, Read), history::changes)
         .get("/revision", REVISIONS, history::revision)
         .get("/revision-authors", REVISIONS, history::authors)
         .get("/revision-times", REVISIONS, history::times)
-        .get("/readable-prefixes", Row::reads(Users, Diagnosis).long(), prefixes::readable)
-        .post("/top", Row::reads(Users, Diagnosis).long(), usage::top)
-        .post("/du", Row::reads(Users, Read).long(), usage::du)
+        .get("/readable-prefixes", Row::reads(Users, Diagnosis).of_operators(), prefixes::readable)
+        .post("/top", Row::reads(Users, Diagnosis).of_operators(), usage::top)
+        .post("/du", Row::reads(Users, Read).of_operators(), usage::du)
         .get("/leases", Row::reads(Users, Read), leases::list)
         .post("/leases", Row::keys(Effect::Changes), leases::grant)
         .get("/leases/{id}", Row::reads(Users, Read), leases::show)
         .delete("/leases/{id}", Row::changes(Users, Change), leases::revoke)
-        .post("/leases/{id}/renew", renewal, leases::renew)
+        .post("/leases/{id}/renew", RENEW, leases::renew)
         .get("/backup", INSPECTION, backup::backup)
         .get("/backup/at", INSPECTION, backup::backup_at)
         .post("/backup/stored", OPERATION, backup::stored)
         .get("/backup/catalog", INSPECTION, backup::catalog)
         .post("/backup/progress", OPERATION, backup::progress)
-        .post("/restore", OPERATION, backup::restore)
+        .post("/restore", RESTORE, backup::restore)
         .post("/init", OPERATION, cluster::init)
         .post("/add-learner", OPERATION, cluster::add_learner)
         .post("/change-membership", OPERATION, cluster::change_membership)
@@ -81,9 +85,9 @@ pub(crate) fn all() -> Routes {
         .post("/clients/{name}/token", OPERATION, clients::rotate)
         .post("/clients/{name}/rights", OPERATION, clients::change_rights)
         .get("/whoami", STATUS, identities::whoami)
-        .get("/declared-users", Row::reads(Root, Read).long(), identities::declared)
+        .get("/declared-users", Row::reads(Root, Read).of_operators(), identities::declared)
         // The handler already waits a while to catch up with the leader, so it needs no wait of `Repair`.
-        .get("/audit", Row::reads(Audience::AUDITORS, Diagnosis).long(), audit::list)
+        .get("/audit", Row::reads(Audience::AUDITORS, Diagnosis).of_operators(), audit::list)
         .post("/replace-member", OPERATION, cluster::replace_member)
         .post("/transfer-leader", OPERATION, cluster::transfer_leader)
         .post("/upgrade/finalize", OPERATION, cluster::finalize_upgrade)

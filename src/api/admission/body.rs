@@ -60,11 +60,9 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
 
     async fn from_request(mut request: Request, shared: &Arc<Shared>) -> Result<Self, ApiError> {
         check_content_type(request.headers())?;
-        // A restore is subject to the highest limits that can be configured, because the backup may come from
-        // a cluster with higher limits than this one.
-        let limits =
-            if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
         let sender: Caller = request.extensions_mut().remove().expect("an admitted request has its caller");
+        let limits =
+            if sender.row.has_highest_limits { RequestLimits::CEILING } else { shared.request_limits() };
         let RawBody { bytes, mut held } =
             RawBody::take(&mut request, shared, &sender, limits.json_max_bytes()).await?;
         sender.trace.note_request_bytes(bytes.len());

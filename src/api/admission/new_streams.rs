@@ -76,7 +76,7 @@ impl Shared {
         connection: &Connection,
         row: Row,
     ) -> impl Future<Output = ()> + use<> {
-        let charge = if row.may_idle() && !connection.is_unauthenticated() && !connection.is_for_probe {
+        let charge = if row.may_idle && !connection.is_unauthenticated() && !connection.is_for_probe {
             self.stream_shortage.note();
             self.open.try_spare(HELD_REFUSAL_BYTES)
         } else {

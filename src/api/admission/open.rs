@@ -179,7 +179,7 @@ impl OpenAccount {
         let priority = match row.effect {
             _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Unauthenticated,
             Effect::WritesKeys => Priority::Bulk,
-            _ if row.may_idle() => Priority::Stream,
+            _ if row.may_idle => Priority::Stream,
             _ => Priority::Call,
         };
         let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());

@@ -18,7 +18,7 @@ use super::authenticate::{Caller, Credentials, Who};
 use super::cross_site;
 use crate::call_kind::Way;
 use crate::error::ApiError;
-use crate::policy::{Audience, Policy};
+use crate::policy::Audience;
 use crate::server::connection::Channel;
 use crate::{LOGINS_MAX_COUNT, Shared};
 
@@ -101,9 +101,7 @@ impl Shared {
             // The user logs in again, which even a member that is cut off can serve.
             Err(_) if *reason == AuthError::BadToken && self.has_caught_up() => Ok(()),
             // The sender of `aspen init` must learn that only an operator may create the cluster.
-            Err(KvError::NotInitialized) if row.policy == Policy::OPERATION && caller.token().is_none() => {
-                Ok(())
-            }
+            Err(KvError::NotInitialized) if row.denies_before_init && caller.token().is_none() => Ok(()),
             refreshed => Ok(refreshed?),
         }
     }

@@ -28,7 +28,6 @@ use crate::admission::output;
 use crate::admission::sending::Streamed;
 use crate::error::ApiError;
 use crate::error::etcd::{GatewayCode, error_form, http_code, refused_as_json};
-use crate::row::Span;
 
 /// Time that a streaming call of the JSON gateway waits for its first response or error, before it sends HTTP
 /// status 200 anyway. It is long enough that the error for a missing leader can still set the status. It is
@@ -67,7 +66,7 @@ pub(super) async fn answer(
     let parsed = method.clone();
     let body_bytes = bytes.len();
     let mut messages = parse_json(&node, bytes, move |json| json::decode(&parsed.request, json)).await??;
-    let may_last = method.row.span == Span::Wait || matches!(method.handler, Handler::Streaming(_));
+    let may_last = method.row.may_idle || matches!(method.handler, Handler::Streaming(_));
     let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&node, caller, body_bytes));
     let held = (lasting.transpose()?, held);
     match &method.handler {

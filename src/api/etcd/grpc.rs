@@ -28,7 +28,6 @@ use crate::admission::body::RawBody;
 use crate::admission::output;
 use crate::admission::sending::Streamed;
 use crate::error::etcd::{of, refused};
-use crate::row::Span;
 
 pub(super) async fn unary(
     node: Node,
@@ -46,9 +45,8 @@ pub(super) async fn unary(
             RawBody::take_framed(&mut request, &node, caller, max_bytes, length).await?;
         let message = unframe(&node, bytes, max_bytes).await?;
         held.keep(message.len());
-        let _waiting = (method.row.span == Span::Wait)
-            .then(|| held.leave_queue(&node, caller, message.len()))
-            .transpose()?;
+        let _waiting =
+            method.row.may_idle.then(|| held.leave_queue(&node, caller, message.len())).transpose()?;
         calls::call(&node, method, caller, message).await
     };
     let (body, share) = match answered.await {
@@ -106,7 +104,7 @@ pub(super) async fn streaming(
 ) -> Response {
     // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not
     // set it on a snapshot stream, which holds none of that memory and has its own timeout.
-    let streamed = (!method.is_snapshot()).then_some(Extension(Streamed::Messages));
+    let streamed = (!method.row.is_download).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(node.clone(), caller.credentials.clone(), request.into_body());
     let checked = method.clone();
     let requests = requests.map(move |message| calls::check_stream_message(&checked, message?)).boxed();

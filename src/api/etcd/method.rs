@@ -15,7 +15,7 @@ use super::outgoing::Outgoing;
 use super::{Caller, Node};
 use crate::admission::elements::Shape;
 use crate::error::ApiError;
-use crate::row::{Row, Span};
+use crate::row::Row;
 
 /// Maximum number of attempts at a request. It is retried if users, roles or clients change while it runs.
 /// Each failed attempt means that another such change has succeeded, so this many of them can run at once.
@@ -60,11 +60,6 @@ impl Method {
     /// written. Other refusals are returned unchanged.
     pub(super) fn refusal(&self, refusal: ApiError) -> ApiError {
         if self.row.may_write() { refusal.of_write() } else { refusal }
-    }
-
-    /// Whether this stream is a download, which does not follow the cluster.
-    pub(super) fn is_snapshot(&self) -> bool {
-        self.row.span == Span::Long
     }
 }
 

@@ -18,6 +18,7 @@ use prost::Message;
 use super::method::Method;
 use super::{Credentials, Node, Shared};
 use crate::admission::elements::IN_TASK_MAX_FIELDS;
+use crate::call_kind::Need;
 use crate::error::ApiError;
 use crate::gate::{self, Verdict};
 use crate::policy::Audience;
@@ -65,8 +66,8 @@ pub(super) async fn pass(
     message: Bytes,
 ) -> Result<(), ApiError> {
     let is_small = method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_some();
-    let needs_most = is_small && (method.row.needs_most)(node, message);
-    node.pass(sender, method.row.needs[usize::from(needs_most)]).await
+    let needs_leader = is_small && method.row.needs_leader_if.is_some_and(|holds| holds(node, message));
+    node.pass(sender, if needs_leader { Need::Leader } else { method.row.need }).await
 }
 
 /// Sends a gRPC client elsewhere if its call has failed without an effect, and this node would now refuse it.
@@ -82,7 +83,7 @@ pub(super) fn reconsider(node: &Node, sender: &Credentials, refusal: ApiError) -
         return refusal;
     }
     let standing = service.replica.renew_standing();
-    match sender.verdict(standing, sender.row.needs[0]) {
+    match sender.verdict(standing, sender.row.need) {
         Verdict::Refuse(_, reply) if standing != Standing::CutOff => node.refusal(reply),
         _ => refusal,
     }

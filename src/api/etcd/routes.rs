@@ -21,11 +21,11 @@ use super::outgoing::Outgoing;
 use super::{Caller, Node, anonymous, gateway, grpc};
 use crate::admission::elements::Shape;
 use crate::admission::open::Priority;
-use crate::call_kind::{Need, Way};
+use crate::call_kind::Way;
 use crate::error::ApiError;
 use crate::metrics::grpc::MethodMetrics;
 use crate::policy::Audience;
-use crate::row::{Row, Span};
+use crate::row::Row;
 
 /// Longest response that needs no memory reservation, for methods added with `Methods::unary`. For a longer
 /// one, memory is reserved after the handler has run, and the call fails if there is none. That is safe
@@ -61,7 +61,7 @@ impl Route {
         let agent = || headers.get(header::USER_AGENT).and_then(|it| it.to_str().ok()).unwrap_or_default();
         match self.encoding {
             Encoding::Grpc if headers.contains_key(&OF_GO_CLIENT) => Way::Go,
-            Encoding::Grpc if self.row().needs[0] == Need::Watch && agent().contains("grpc-java") => Way::Go,
+            Encoding::Grpc if self.row().is_etcd_watch && agent().contains("grpc-java") => Way::Go,
             Encoding::Grpc => Way::Grpc,
             Encoding::Json if agent().starts_with("Patroni/") => Way::Patroni,
             Encoding::Json => Way::Gateway,
@@ -128,8 +128,7 @@ impl Methods {
             let answered = async move {
                 let answer = Framed::of(&call(node, caller, decode(message)?).await?);
                 let bytes = answer.message().len();
-                let may_refuse = row.span == Span::Short && row.audience() != Audience::Login;
-                let charge = (may_refuse && bytes > UNCHARGED_MAX_BYTES)
+                let charge = (row.may_refuse_reply && bytes > UNCHARGED_MAX_BYTES)
                     .then(|| open.charge(&connection, Priority::Call, bytes));
                 Ok(Answered::Whole(answer, ReplyShare::new(charge.transpose()?)))
             };

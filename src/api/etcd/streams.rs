@@ -11,7 +11,6 @@ use super::{Caller, Node, needs};
 use crate::admission::new_streams::NEW_STREAM_WAIT_MS;
 use crate::admission::open::STREAM_BYTES;
 use crate::error::ApiError;
-use crate::row::Span;
 use crate::stream_end::until;
 
 /// Starts a streaming call, which ends if this node's standing no longer allows it.
@@ -21,20 +20,18 @@ pub(super) async fn begin(
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, ApiError> {
-    let [need, _] = caller.row.needs;
     let responses = tokio::select! {
         biased;
         begun = open(node.clone(), caller, requests, call) => {
             begun.map_err(|refusal| needs::reconsider(&node, caller, refusal))?
         }
-        end = node.await_end(caller, need) => return Err(end),
+        end = node.await_end(caller) => return Err(end),
     };
-    // A snapshot that has begun needs its cluster no more.
-    if caller.row.span == Span::Long {
+    if caller.row.is_download {
         return Ok(responses);
     }
     let sender = caller.credentials.clone();
-    Ok(until(responses, async move { node.await_end(&sender, need).await }).boxed())
+    Ok(until(responses, async move { node.await_end(&sender).await }).boxed())
 }
 
 /// Runs a stream's handler, and reserves `STREAM_BYTES` of memory until its responses end or are dropped.

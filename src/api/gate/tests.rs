@@ -47,7 +47,7 @@ fn all_calls() -> Vec<Call> {
     for path in methods().into_paths() {
         let route = table.find(&path).unwrap().1;
         for way in [route.way(&HeaderMap::new()), route.way(&of_go), route.way(&of_patroni)] {
-            routes.extend(route.row().needs.map(|need| (path.clone(), way, need)));
+            routes.extend(route.row().possible_needs().map(|need| (path.clone(), way, need)));
         }
     }
     let mut calls = Vec::new();

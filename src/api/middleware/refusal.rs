@@ -17,7 +17,7 @@ use super::is_grpc;
 use crate::Node;
 use crate::admission::body::drain_refused;
 use crate::auth::authenticate::Credentials;
-use crate::call_kind::{Need, Way};
+use crate::call_kind::Way;
 use crate::error::ApiError;
 use crate::error::etcd::{error_form, refused, refused_as_json};
 use crate::etcd::ended_login;
@@ -45,7 +45,7 @@ impl Unadmitted {
         let cluster_check = node.own_cluster.check(&*node.api.cluster, request.headers());
         let is_for_other_cluster = !is_of_etcd && matches!(cluster_check, Err(ApiError::OtherCluster { .. }));
         if matches!(error, ApiError::Kv(KvError::Auth(BadToken))) {
-            if is_of_etcd && sender.row.needs[0] == Need::Watch {
+            if sender.row.is_etcd_watch {
                 return ended_login::cancel_watches(node, sender, request.into_body()).await;
             }
             // A client that misses this refusal would not know that it must log in again.
