@@ -73,9 +73,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use self::backoff::Backoff;
 use self::calls::Calls;
-use self::connection::{
-    Channel, Connection, ConnectionSlot, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, LimitsHit,
-};
+use self::connection::{Channel, Connection, ConnectionSlot, LimitsHit};
 use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
 use self::peer_uid::{SocketOwner, may_use_private_socket};
@@ -183,14 +181,7 @@ pub fn serve(
                 _ => slots.admit(addr),
             };
             let Some(slot) = slot else {
-                let limit = format!(
-                    "{HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address"
-                );
-                if limits_hit.is_new(&limit) {
-                    tracing::warn!(
-                        "connection limit reached ({limit}): new connections from such an address are closed, the first one from {addr}"
-                    );
-                }
+                limits_hit.warn_of_closed(addr);
                 continue;
             };
             if let ConnectionSlot::ForProbe(_) = slot {
@@ -199,11 +190,7 @@ pub fn serve(
                 } else {
                     "no memory for more".to_owned()
                 };
-                if limits_hit.is_new(&limit) {
-                    tracing::warn!(
-                        "connection limit reached ({limit}): new connections are refused or served only briefly, the first one from {addr}. Connect fewer clients, or give the node more memory or open files"
-                    );
-                }
+                limits_hit.warn_of_brief(&limit, addr);
             }
             let served = serve_in(slot, slots.origin(addr), stream, server.clone());
             connections.spawn(served.map(move |()| drop(charge)));
@@ -418,15 +405,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     if !is_http2 {
         let timer = HeadTimer::new(known.authenticated.clone());
         let stream = timer.observe(read, write);
-        let connection = http1::Builder::new()
-            .timer(timer)
-            .header_read_timeout(header_timeout)
-            .max_header_size(HTTP_HEADER_MAX_BYTES)
-            .max_buf_size(HTTP1_BUFFER_MAX_BYTES)
-            .keep_alive(!is_for_probe)
-            // Some of etcd's clients find a header only in Go's spelling, such as `Content-Length`.
-            .title_case_headers(true)
-            .serve_connection(TokioIo::new(stream), service);
+        let connection = http1_builder(timer, &known).serve_connection(TokioIo::new(stream), service);
         return finish(connection, shutdown).await;
     }
     let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
@@ -450,6 +429,19 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     {
         admitted.note_closed_by_client();
     }
+}
+
+fn http1_builder(timer: HeadTimer, known: &Connection) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(timer)
+        .header_read_timeout(header_timeout(known))
+        .max_header_size(HTTP_HEADER_MAX_BYTES)
+        .max_buf_size(HTTP1_BUFFER_MAX_BYTES)
+        .keep_alive(!known.is_for_probe)
+        // Some of etcd's clients find a header only in Go's spelling, such as `Content-Length`.
+        .title_case_headers(true);
+    builder
 }
 
 /// Serves a connection until it ends. After `shutdown`, its requests get [`limits::STOP_TIMEOUT_MS`] to

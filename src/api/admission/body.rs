@@ -178,20 +178,10 @@ async fn read(
         }) {
             break declared.unwrap_or(max_bytes);
         }
-        let pause = async {
-            let _buffered = shared.open.charge(
-                &sender.connection,
-                Priority::Bulk,
-                read_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
-            )?;
-            // The stall check is reached only if the read has to wait for more of the body. Box its future,
-            // so that it does not enlarge the future of every request.
-            Err(Box::pin(stalls::must_give_way(shared, sender, false)).await)
-        };
         let has_more = tokio::select! {
             biased;
             has_more = read_more(request.body_mut(), &mut bytes) => has_more?,
-            refused = pause => return refused,
+            refused = await_stall(shared, sender, read_bytes) => return Err(refused),
         };
         if !has_more {
             break declared.unwrap_or(read_bytes);
@@ -235,6 +225,18 @@ async fn read(
             Err(ApiError::BrokenBody { reason: "it is longer than its declared length".to_owned() })
         }
         _ => Ok(RawBody { bytes, held }),
+    }
+}
+
+/// Charges the `read_bytes` that have arrived of a body without reserved memory, and returns the error for
+/// the client once that body must give way.
+async fn await_stall(shared: &Shared, sender: &Credentials, read_bytes: usize) -> ApiError {
+    let charged_bytes = read_bytes.saturating_sub(UNCHARGED_MAX_BYTES);
+    match shared.open.charge(&sender.connection, Priority::Bulk, charged_bytes) {
+        // The stall check is reached only if the read has to wait for more of the body. Box its future, so
+        // that it does not enlarge the future of every request.
+        Ok(_buffered) => Box::pin(stalls::must_give_way(shared, sender, false)).await,
+        Err(full) => full,
     }
 }
 

@@ -87,8 +87,29 @@ pub(crate) enum ConnectionSlot {
 pub(super) struct LimitsHit(HashMap<String, Instant>);
 
 impl LimitsHit {
+    /// Logs that the connection from `addr` is closed, because its address has too many unauthenticated ones.
+    pub(super) fn warn_of_closed(&mut self, addr: SocketAddr) {
+        let limit = format!(
+            "{HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address"
+        );
+        if self.is_new(&limit) {
+            tracing::warn!(
+                "connection limit reached ({limit}): new connections from such an address are closed, the first one from {addr}"
+            );
+        }
+    }
+
+    /// Logs that the connection from `addr` is served only briefly, because it exceeds `limit`.
+    pub(super) fn warn_of_brief(&mut self, limit: &str, addr: SocketAddr) {
+        if self.is_new(limit) {
+            tracing::warn!(
+                "connection limit reached ({limit}): new connections are refused or served only briefly, the first one from {addr}. Connect fewer clients, or give the node more memory or open files"
+            );
+        }
+    }
+
     /// Records that a connection has hit `limit`, and returns whether to log that.
-    pub(super) fn is_new(&mut self, limit: &str) -> bool {
+    fn is_new(&mut self, limit: &str) -> bool {
         let previous = self.0.insert(limit.to_owned(), Instant::now());
         previous.is_none_or(|at| at.elapsed() >= Duration::from_millis(LIMIT_LOG_QUIET_MS))
     }
