@@ -244,6 +244,8 @@ impl StateReader {
     /// Whether authentication is on, and the auth revision, which counts the changes to users and roles. Both
     /// describe the same data that [`Self::auth`] returns.
     pub fn auth_mark(&self) -> AuthMark {
+        // Wait for a batch whose keys may be visible already.
+        drop(self.state.auth_publication.read());
         let own = self.summary().auth();
         self.newer_auth.after(own).map_or(own, |(mark, _)| mark)
     }

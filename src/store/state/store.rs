@@ -165,6 +165,9 @@ pub(crate) struct Store {
     /// authorization never wait for the disk. The `OnceLock` caches the cluster version that is stored in the
     /// copy, because every write needs that version.
     admissions: RwLock<(AuthView, OnceLock<ClusterVersion>)>,
+    /// Held for writing while a batch that may change permissions is published. So a reader that has seen the
+    /// batch's keys finds its auth revision too, and can tell that it must check its caller again.
+    pub(super) auth_publication: RwLock<()>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
     /// Wakes the checkpoint thread before its interval ends, for example when many changes are only in
@@ -303,6 +306,7 @@ impl Store {
                 AuthView::caching(admissions, options.grant_cache_bytes()),
                 OnceLock::new(),
             )),
+            auth_publication: RwLock::default(),
             sizes: Arc::default(),
             space: RwLock::new(Arc::new(Space::unlimited())),
             trigger: Arc::default(),
@@ -581,7 +585,9 @@ impl Store {
     /// Makes the applied changes visible to readers, and starts a checkpoint early if many changes are only
     /// in memory.
     fn publish(&self, writer: &TableWriter, summary: StateSummary, admissions: Option<Tables>) {
-        self.publish_tables(writer);
+        let lock = || self.auth_publication.write().unwrap_or_else(PoisonError::into_inner);
+        let publication = admissions.is_some().then(lock);
+        let old = self.publish_tables(writer);
         // Publish `admissions` before the summary, which contains the applied index. A task that has waited
         // for that index reads `admissions` next, and must find them up to date.
         if let Some(admissions) = admissions {
@@ -589,23 +595,18 @@ impl Store {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = (copy, OnceLock::new());
         }
         self.summary.set(summary);
+        drop((publication, old));
         if writer.unsaved_bytes() >= self.options.unsaved_wanted_bytes() {
             self.trigger.fire();
         }
     }
 
-    fn publish_tables(&self, writer: &TableWriter) {
-        if writer.is_partial() {
-            return;
-        }
-        let tables = Tables::from(writer);
-        let old = {
-            let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
-            std::mem::replace(&mut *published, (tables, OnceLock::new()))
-        };
-        // Drop the old tables outside the lock, because dropping them can be slow: it may free a layer of
-        // changes, or close a database file that was replaced.
-        drop(old);
+    /// Returns the old tables. They must be dropped outside all locks, because that can be slow: it may free a
+    /// layer of changes, or close a database file that was replaced.
+    fn publish_tables(&self, writer: &TableWriter) -> Option<Tables> {
+        let tables = (!writer.is_partial()).then(|| Tables::from(writer))?;
+        let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+        Some(std::mem::replace(&mut *published, (tables, OnceLock::new())).0)
     }
 
     /// Makes `handle` the state's open database, after its file was renamed over the old state file.

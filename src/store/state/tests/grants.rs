@@ -82,3 +82,24 @@ async fn a_lagging_member_drops_a_permission_with_the_leaders_copy_and_with_its_
     follower.install_snapshot(&sent.meta, data).await.unwrap();
     assert_eq!(granted(&follower), "");
 }
+
+#[tokio::test]
+async fn a_reader_that_sees_the_keys_of_a_batch_sees_its_auth_revision() {
+    const BATCHES_COUNT: u64 = 500;
+    let disk = Disk::new();
+    let mut state = with_role(&disk).await;
+    let (reader, first) = (state.reader(), state.reader().auth_mark().revision);
+    let watcher = std::thread::spawn(move || {
+        let mut seen = 0;
+        while seen < BATCHES_COUNT {
+            let (_, found) = reader.read(&RangeRequest::get("secret")).unwrap();
+            seen = found.kvs.first().map_or(0, |kv| kv.version.cast_unsigned());
+            assert!(reader.auth_mark().revision >= first + seen, "batch {seen} is only partly visible");
+        }
+    });
+    for _ in 0..BATCHES_COUNT {
+        let change = Request::new(Op::Auth(AuthChange::new(grant("c"))));
+        write(&mut state, &[change, Request::put("secret", "value")]).await;
+    }
+    watcher.join().unwrap();
+}
