@@ -64,9 +64,36 @@ pub enum Error {
     Directory(#[from] DirectoryError),
     #[error("the export would be larger than the limit of {}", bytesize::ByteSize(*max_bytes))]
     ExportTooLarge { max_bytes: u64 },
+    /// An error that no caller decides by. It is described once, where it happens.
+    #[error("{}", .1.message)]
+    Described(Cause, Box<ErrorBody>),
 }
 
 impl Error {
+    pub(crate) fn usage(code: &str, message: impl Into<String>, action: &str) -> Self {
+        Self::Described(Cause::Input, ErrorBody::new(code, message, action).into())
+    }
+
+    pub(crate) fn unavailable(code: &str, message: impl Into<String>, action: &str) -> Self {
+        Self::Described(Cause::Outage, ErrorBody::new(code, message, action).into())
+    }
+
+    pub(crate) fn refused(code: &str, message: impl Into<String>, action: &str) -> Self {
+        Self::Described(Cause::Refusal, ErrorBody::new(code, message, action).into())
+    }
+
+    pub(crate) fn unknown_outcome(message: impl Into<String>, action: &str) -> Self {
+        Self::Described(Cause::UnknownOutcome, ErrorBody::new(code::OUTCOME_UNKNOWN, message, action).into())
+    }
+
+    /// The error of a command that a signal has ended while it awaited the reply to a write.
+    pub fn write_interrupted() -> Self {
+        Self::unknown_outcome(
+            "the command was interrupted, so its outcome is unknown: the change may or may not take effect",
+            "check whether the change took effect before you repeat the command",
+        )
+    }
+
     /// Whether the error means that a local disk or an S3 store is out of space or over its quota.
     pub fn is_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
@@ -84,6 +111,7 @@ impl Error {
             Self::Storage(error) => error.cause(),
             Self::Author(error) => error.cause(),
             Self::BadTransfer { .. } => Cause::Outage,
+            Self::Described(cause, _) => *cause,
             _ => Cause::Input,
         }
     }
@@ -95,6 +123,7 @@ impl Error {
             Self::Storage(error) => error.code_and_action(),
             Self::Chain(error) => return error.body(),
             Self::Author(error) => return error.body(),
+            Self::Described(_, body) => return ErrorBody::clone(body),
             Self::BackupInput { .. } => ("bad_input", "pass a file written by `aspen backup`"),
             Self::OutputFile { .. } => ("bad_output", "pass a writable file"),
             Self::BadBackup { .. } => {

@@ -24,6 +24,7 @@
 
 mod deletions;
 mod leases;
+pub mod period;
 mod plan;
 mod plan_id;
 mod revisions;

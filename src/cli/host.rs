@@ -33,6 +33,10 @@ const REPLACED: [(&str, &str); 10] = [
     (" and unset ASPEN_CLUSTER_ID", ""),
 ];
 
+/// The advice if the host's node does not answer.
+pub(crate) const NO_ANSWER_ADVICE: &str =
+    "check that the program runs with the same data directory, and calls `command_socket` on its builder";
+
 /// What the commands need of the settings of the host's node.
 pub struct HostNode {
     /// The node's private socket.
@@ -92,10 +96,21 @@ fn reword_for(name: &str, text: &str) -> String {
             && arguments.starts_with([' ', '\n']);
         // The host's own name may begin with `aspen`.
         let is_reworded = rest.strip_prefix(name).is_some_and(|after| after.starts_with(' '));
-        reworded.push_str(if is_command && !is_reworded { name } else { program });
+        reworded.push_str(if is_command && !is_reworded && !ends_in_quotes(&reworded) {
+            name
+        } else {
+            program
+        });
         rest = arguments;
     }
     reworded + rest
+}
+
+/// Whether `text` ends inside a quoted argument of a command in backticks. Such an argument is the user's text.
+fn ends_in_quotes(text: &str) -> bool {
+    let text = text.replace("\\`", "").replace("\\'", "");
+    let command = text.rsplit('`').next().unwrap_or_default();
+    text.matches('`').count() % 2 == 1 && command.matches('\'').count() % 2 == 1
 }
 
 #[cfg(test)]
@@ -116,6 +131,9 @@ mod tests {
         ] {
             assert_eq!(reword_for("app store", advice), reworded);
         }
+        let quoted = r"undo it with `aspen undo 7 --key 'a | aspen b'\`'aspen c'`, or see `aspen history`";
+        let reworded = r"undo it with `app undo 7 --key 'a | aspen b'\`'aspen c'`, or see `app history`";
+        assert_eq!(reword_for("app", quoted), reworded);
         let prose = "aspen was suspended, an upgraded `aspen` wrote /var/lib/aspen and monday.aspen there";
         assert_eq!(reword_for("app store", prose), prose);
     }

@@ -8,6 +8,7 @@
 mod watchdog;
 mod witness;
 
+use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -19,17 +20,17 @@ use tokio::time::{Instant, timeout_at};
 
 use self::watchdog::Watchdog;
 use self::witness::Witness;
-use crate::error::CliError;
-use crate::password::SHELL_VARIABLE;
-use crate::signals::Caught;
+use crate::connection::password::SHELL_VARIABLE;
+use crate::failure::Failure;
 use crate::system;
+use crate::terminal::signals::Caught;
 
 /// How long a job's processes get to exit on their own, before they are sent a stronger signal (SIGTERM or
 /// SIGKILL).
-pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two checks whether signalled processes have exited.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many times `force` searches for the job's processes and signals them. One round is not enough, because
 /// a process can start a child between being found and being signalled.
@@ -47,9 +48,9 @@ const TICK_MS: u64 = 10;
 /// `sudo`. It holds the process ID.
 #[derive(Debug, thiserror::Error)]
 #[error("its process {0} still runs, and this user has no permission to signal it")]
-pub(super) struct Denied(i32);
+pub(crate) struct Denied(i32);
 
-pub(super) struct Job {
+pub(crate) struct Job {
     child: Child,
     /// An idle shell that detects whether a signal was sent to the job too, and not only to this process. If
     /// a signal kills the shell, the job got it too. The shell is started after the job's command, so that no
@@ -70,7 +71,7 @@ impl Job {
     /// Starts `command` as a job. `marker` names an environment variable that is set to a value unique to
     /// this job. The job's processes inherit it, so they can be found even after their parents have exited.
     /// If this process dies, they get SIGTERM, and SIGKILL after `grace`.
-    pub(super) fn start(mut command: Command, marker: &str, grace: Duration) -> Result<Self, CliError> {
+    pub(crate) fn start(mut command: Command, marker: &str, grace: Duration) -> Result<Self, Failure> {
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
         command.env(marker, &job).kill_on_drop(true);
         let marker = format!("{marker}={job}");
@@ -78,7 +79,7 @@ impl Job {
         // Only the watchdog may signal the command, whose exit would hide the children that lack the marker.
         // Even SIGSTOP can end it, because Linux sends SIGHUP to a stopped process of an orphaned group.
         let child = spawn(&mut command, watchdog.is_none().then_some(Signal::TERM))
-            .map_err(|source| CliError::Program { program: command.as_std().get_program().into(), source })?;
+            .map_err(|error| cannot_run(command.as_std().get_program(), &error))?;
         if let Some(watchdog) = &watchdog
             && let Some(process) = child.id().and_then(|id| Process::read(id.cast_signed()))
         {
@@ -98,7 +99,7 @@ impl Job {
     /// Waits for the command to exit, and returns its status. If the job was signalled, also waits for the
     /// descendants that were running at that time. Does not wait for other descendants, which are assumed to
     /// be daemons that the command started on purpose. This is cancel-safe.
-    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         if status.signal().is_some() && self.command_ended_at.is_none() {
             self.find_processes(|_| {});
@@ -120,7 +121,7 @@ impl Job {
 
     /// Forwards the signal `caught` to the job, except to processes that already got it directly from its
     /// sender. A second delivery would interrupt the cleanup that the first one started.
-    pub(super) async fn forward(&mut self, caught: Caught) -> Result<(), Denied> {
+    pub(crate) async fn forward(&mut self, caught: Caught) -> Result<(), Denied> {
         let signal = caught.signal;
         if [Signal::USR1, Signal::USR2].contains(&signal) {
             // SIGUSR1 and SIGUSR2 go only to the command itself, which alone knows what they mean. They would
@@ -158,7 +159,7 @@ impl Job {
     }
 
     /// Passes a signal at which daemons reload to the command alone, unless the command has got it too.
-    pub(super) async fn forward_reload(&mut self, signal: Signal) -> Result<(), Denied> {
+    pub(crate) async fn forward_reload(&mut self, signal: Signal) -> Result<(), Denied> {
         // Asking the witness also replaces it. If SIGHUP has killed it, it would otherwise vouch for a later
         // SIGTERM.
         if signal == Signal::HUP && self.witness.has_got_signal().await {
@@ -187,7 +188,7 @@ impl Job {
 
     /// Sends `signal` (SIGKILL, SIGSTOP or SIGCONT) to all of the job's processes. It does so repeatedly, to
     /// reach processes that are started in the meantime.
-    pub(super) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
+    pub(crate) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
         // Sending a signal adds all of the job's processes to `found`, including daemons that it started on
         // purpose. Restore the list afterwards, so that `wait` does not wait for those daemons after the job
         // was suspended and resumed.
@@ -239,7 +240,7 @@ impl Job {
 
     /// Ends the job by the deadline `at`. Sends SIGTERM to its processes unless they already got it, waits
     /// for them until `at`, and then sends SIGKILL to any that remain.
-    pub(super) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
+    pub(crate) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
         if !self.has_got_sigterm {
             // Ignore a failure here. A process that cannot be signalled may still exit by itself, or get the
             // signal from `sudo`, which forwards it.
@@ -310,4 +311,19 @@ impl Process {
         let all = fs::read(format!("/proc/{}/environ", self.id)).unwrap_or_default();
         all.split(|byte| *byte == 0).any(|one| one == variable.as_bytes())
     }
+}
+
+/// Fails on a system that cannot keep the promises about a job's processes.
+pub(crate) fn ensure_supported() -> Result<(), Failure> {
+    system::HAS_JOBS.ok_or_else(|| Failure::usage(
+        "needs_linux",
+        "the command was not run, because only Linux lets aspen find and stop all of its processes",
+        "run it on Linux, or write a program with aspen-client, which has locks and watches on every system",
+    ))
+}
+
+/// The failure to start `program`.
+pub(crate) fn cannot_run(program: impl AsRef<OsStr>, error: &io::Error) -> Failure {
+    let message = format!("cannot run {}: {error}", program.as_ref().display());
+    Failure::usage("no_program", message, "check that the command after -- is installed and executable")
 }

@@ -7,10 +7,11 @@ use std::io;
 
 use clap::{Arg, CommandFactory, FromArgMatches, Subcommand};
 
-use crate::args::{AFTER_HELP, Cli, Command};
+use crate::commands::{AFTER_HELP, Cli, help_template, listing};
+use crate::failure::Exit;
 pub use crate::host::{HostNode, reword};
 use crate::host::{NAME, NODE};
-use crate::{Exit, help, process, usage};
+use crate::syntax;
 
 /// The commands of `aspen` that a host does not have.
 const LEFT_OUT: [&str; 2] = ["completion", "context"];
@@ -44,8 +45,8 @@ fn parse_or_exit<T: FromArgMatches>(command: clap::Command, arguments: &[OsStrin
     let parsed =
         command.clone().try_get_matches_from(arguments).and_then(|typed| T::from_arg_matches(&typed));
     parsed.unwrap_or_else(|error| {
-        if !usage::print_short_help(command, arguments) {
-            usage::print(&error, arguments);
+        if !syntax::print_short_help(command, arguments) {
+            syntax::print(&error, arguments);
         }
         std::process::exit(error.exit_code());
     })
@@ -54,12 +55,7 @@ fn parse_or_exit<T: FromArgMatches>(command: clap::Command, arguments: &[OsStrin
 /// Adds the commands of `aspen` to `root`. Its help lists the `offline` commands too.
 fn client_commands(root: clap::Command, offline: &clap::Command) -> clap::Command {
     let is_lent = |name: &str| !LEFT_OUT.contains(&name);
-    let mut listed: Vec<_> = help::COMMANDS
-        .lines()
-        .filter(|line| line.split_whitespace().next().is_none_or(is_lent))
-        .map(str::to_owned)
-        .collect();
-    listed.push("\nOffline commands:".to_owned());
+    let mut listed = vec![listing(is_lent), "\nOffline commands:".to_owned()];
     listed.extend(
         offline
             .get_subcommands()
@@ -72,7 +68,7 @@ fn client_commands(root: clap::Command, offline: &clap::Command) -> clap::Comman
     root.about("Operate this program's store, which is a node of Aspen.")
         .version(env!("CARGO_PKG_VERSION"))
         .arg_required_else_help(true)
-        .help_template(help::template(&listed.join("\n")))
+        .help_template(help_template(&listed.join("\n")))
         .after_help(after_help)
         .args(aspen.get_arguments())
         .subcommands(aspen.get_subcommands().filter(|command| is_lent(command.get_name())))
@@ -101,12 +97,8 @@ fn flag_of_host(flag: Arg) -> Arg {
 ///
 /// # Errors
 /// If the runtime cannot start.
-pub fn run(mut cli: Cli, node: HostNode) -> io::Result<Exit> {
+pub fn run(cli: Cli, node: HostNode) -> io::Result<Exit> {
     NODE.get_or_init(|| node);
-    // A browser cannot open the socket.
-    if let Command::Ui(args) = &mut cli.command {
-        args.serve |= cli.globals.addr.is_empty();
-    }
     // No cluster is remembered, because the socket lies in the directory of the node that the user means.
-    process::on_terminal(|runtime, terminal| runtime.block_on(crate::run(cli, None, terminal)))
+    crate::on_terminal(|runtime, terminal| runtime.block_on(crate::run(cli, None, terminal)))
 }

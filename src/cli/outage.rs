@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use aspen_client::ClientError;
 use aspen_model::ClusterId;
 
-use super::output::Terminal;
+use crate::terminal::Terminal;
 
 /// Pause before a failed call is retried. It is short compared with a lease's minimum time to live.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -16,7 +16,7 @@ const OUTAGE_GAP: Duration = Duration::from_secs(60);
 
 /// Decides whether a long-running command retries a call that failed because of a cluster outage. It also
 /// remembers what it has printed, so that each outage is reported once.
-pub(super) struct Outage {
+pub(crate) struct Outage {
     /// Whether `--timeout` was given. If so, the client has already retried a failed call for that long, so
     /// the command fails instead of retrying again.
     has_timeout: bool,
@@ -27,14 +27,14 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    pub(super) fn new(timeout: Option<Duration>) -> Self {
+    pub(crate) fn new(timeout: Option<Duration>) -> Self {
         Self { has_timeout: timeout.is_some(), reported: Vec::new(), failed_at: Instant::now() }
     }
 
     /// Handles a failed call by sleeping, after which the caller retries. Prints one note per outage, and one
     /// for each wrong cluster that answers during the outage. Returns `error` instead if waiting cannot
     /// resolve it, or if `--timeout` was given.
-    pub(super) async fn pause(
+    pub(crate) async fn pause(
         &mut self,
         terminal: &mut Terminal<'_>,
         error: ClientError,
@@ -59,13 +59,13 @@ impl Outage {
     /// Prints a note that a watch has lost its connection to the cluster and will resume. Without the note,
     /// the user would see nothing until the watch fails with an error, which happens much later. Prints
     /// nothing if `--timeout` was given or the outage is already reported.
-    pub(super) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
+    pub(crate) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
         if !self.has_timeout && self.reported.is_empty() {
             terminal.note("the watch has lost the cluster, and will resume without a gap");
         }
     }
 
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.reported.clear();
     }
 }

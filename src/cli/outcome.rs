@@ -8,15 +8,15 @@
 
 use std::io::{self, ErrorKind, Write};
 
-use aspen_client::{ClientError, KvClient, WriteCounts};
+use aspen_client::{ClientError, Deleted, KvClient, WriteCounts};
+use aspen_model::{code, key_count};
 
-use crate::args::{ClientCommand, Command, LeaseCommand, NodeCommand, TicketCommand};
-use crate::error::{CliError, Exit};
-use crate::signals::{Caught, Signals};
+use crate::failure::{Exit, Failure};
+use crate::terminal::signals::{Caught, Signals};
 
 /// What happens to a command if a reader such as `head` closes the standard output.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnClosedPipe {
+pub(crate) enum OnClosedPipe {
     /// The command runs to its end without output, and keeps its own exit code.
     Continue,
     /// The command stops with success, because its output can be long or endless, and the reader has seen
@@ -26,29 +26,10 @@ pub(super) enum OnClosedPipe {
     Fail,
 }
 
-impl OnClosedPipe {
-    pub(super) fn of(command: &Command) -> Self {
-        match command {
-            Command::Range(_)
-            | Command::Export(_)
-            | Command::History(_)
-            | Command::Watch(_)
-            | Command::Lease(LeaseCommand::KeepAlive { .. }) => Self::Stop,
-            // A backup to the standard output must see the closed pipe, for which it has an error of its own.
-            Command::Backup(args) if !args.check && !args.list => Self::Stop,
-            Command::Client(ClientCommand::Add(args)) if args.out.is_none() => Self::Fail,
-            Command::Ticket { command: Some(TicketCommand::New { .. }) }
-            | Command::Lease(LeaseCommand::Grant { .. })
-            | Command::Elect(_) => Self::Fail,
-            _ => Self::Continue,
-        }
-    }
-}
-
 /// A command's standard output. It discards what a closed pipe refuses, if the command is to continue.
-pub(super) struct Stdout<'a> {
-    pub(super) stream: &'a mut dyn Write,
-    pub(super) on_closed_pipe: OnClosedPipe,
+pub(crate) struct Stdout<'a> {
+    pub(crate) stream: &'a mut dyn Write,
+    pub(crate) on_closed_pipe: OnClosedPipe,
 }
 
 impl Stdout<'_> {
@@ -75,7 +56,7 @@ impl Write for Stdout<'_> {
 
 /// How a command writes, which decides who reports its outcome.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Writing {
+pub(crate) enum Writing {
     /// The command makes at most one change, and leaves signals to this module.
     Once,
     /// The command sends one change at once, and prints only after its acknowledgement. The client does not
@@ -88,36 +69,14 @@ pub(super) enum Writing {
 }
 
 impl Writing {
-    pub(super) fn of(command: &Command) -> Self {
-        match command {
-            Command::Edit { .. } | Command::Import(_) | Command::Restore(_) | Command::Undo(_) => {
-                Self::InSteps
-            }
-            Command::Backup(_)
-            | Command::Bench(_)
-            | Command::Elect(_)
-            | Command::Lock(_)
-            | Command::Register(_)
-            | Command::Ui(_) => Self::Incidental,
-            Command::Lease(LeaseCommand::Grant { .. })
-            | Command::Node(
-                NodeCommand::Snapshot { .. }
-                | NodeCommand::CompactFiles { .. }
-                | NodeCommand::Elect { .. }
-                | NodeCommand::LogFilter { .. },
-            ) => Self::Uncounted,
-            Command::Client(ClientCommand::Rotate { .. }) => Self::InSteps,
-            _ => Self::Once,
-        }
-    }
-
-    /// Awaits `command`, which writes through `client`. Returns its result, and the signal if one has
-    /// interrupted it.
-    pub(super) async fn supervise(
+    /// Awaits `command`, which writes through `client`. If a signal interrupts it, `caught` gets that
+    /// signal.
+    pub(crate) async fn supervise(
         self,
         client: &KvClient,
-        command: impl Future<Output = Result<Exit, CliError>>,
-    ) -> (Result<Exit, CliError>, Option<Caught>) {
+        command: impl Future<Output = Result<Exit, Failure>>,
+        caught: &mut Option<Caught>,
+    ) -> Result<Exit, Failure> {
         let signals = if self == Self::Uncounted { Signals::catch().ok() } else { None };
         let signal = async {
             match signals {
@@ -130,31 +89,34 @@ impl Writing {
             biased;
             result = command => {
                 let writes = *client.write_counts().borrow();
-                (result.map_err(|error| self.explain(error, writes)), None)
+                result.map_err(|failure| self.explain(failure, writes))
             }
-            Some(caught) = signal => {
-                let partly_deleted = client.write_counts().borrow().partly_deleted;
-                (Err(partly_deleted.map_or(CliError::RequestInterrupted, CliError::DeleteInterrupted)), Some(caught))
+            Some(signal) = signal => {
+                *caught = Some(signal);
+                Err(interrupted(client.write_counts().borrow().partly_deleted))
             }
         }
     }
 
-    fn explain(self, error: CliError, writes: WriteCounts) -> CliError {
-        let follows_the_change = match &error {
-            CliError::Output(_) => self != Self::Incidental,
+    /// Says so if `failure` has come after the command's change was acknowledged.
+    fn explain(self, failure: Failure, writes: WriteCounts) -> Failure {
+        let follows_the_change = match failure.cause::<ClientError>() {
             // The client neither sends nor counts an invalid request. An acknowledged write can then only be
             // a cleanup, such as revoking the lease of `put --ttl`.
-            CliError::Client(ClientError::Invalid(_)) => false,
-            CliError::Client(error) => {
+            Some(ClientError::Invalid(_)) => false,
+            Some(error) => {
                 self == Self::Once && writes.acknowledged == writes.begun && !error.is_outcome_unknown()
             }
-            _ => false,
+            None => self != Self::Incidental && failure.cause::<io::Error>().is_some(),
         };
-        if follows_the_change && (writes.acknowledged > 0 || self == Self::Uncounted) {
-            CliError::AfterApplied(Box::new(error))
-        } else {
-            error
+        if !follows_the_change || (writes.acknowledged == 0 && self != Self::Uncounted) {
+            return failure;
         }
+        failure
+            .explained(|cause| format!("the request was applied, but the command failed afterwards: {cause}"))
+            .with_advice("read the current state instead of repeating the command. If a new token or ticket was lost, revoke it and create another")
+            .with_detail("applied", true)
+            .with_exit(Exit::OutcomeUnknown)
     }
 }
 
@@ -165,4 +127,19 @@ async fn signal_during_write(client: &KvClient) -> Option<Caught> {
     client.write_counts().wait_for(|writes| writes.begun > 0).await.map(drop).ok()?;
     let mut signals = Signals::catch().ok()?;
     Some(signals.next().await)
+}
+
+/// The failure of a command that a signal has ended during a write, which may be one of a large delete.
+fn interrupted(partly_deleted: Option<Deleted>) -> Failure {
+    let Some(Deleted { deleted, revision, .. }) = partly_deleted else {
+        return aspen_backup::Error::write_interrupted().into();
+    };
+    Failure::unknown_outcome(
+        code::OUTCOME_UNKNOWN,
+        format!(
+            "the delete was interrupted after {}, at revision {revision}, and one more write may take effect",
+            key_count(deleted)
+        ),
+        "to delete the rest, repeat the command",
+    )
 }

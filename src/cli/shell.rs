@@ -13,29 +13,31 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal};
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, process};
 
-use aspen_client::{ContextError, KnownClusters, Login};
+use aspen_client::{KnownClusters, Login};
 use aspen_model::code;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
+use signal_hook::consts::{SIGINT, SIGQUIT};
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::completion::Completion;
 use self::history::HistoryFile;
-use super::args::{Cli, Command, ContextCommand, Globals};
-use super::client_of;
-use super::colour::{self, Colours, FAINT, STRONG};
-use super::error::{CliError, Exit};
-use super::output::Terminal;
-use crate::hints::Reach;
-use crate::target::{Certificates, Target};
-use crate::{help, password, usage};
+use crate::arguments::Globals;
+use crate::commands::{Cli, Reach, Row, listing};
+use crate::connection::{Target, password};
+use crate::failure::{Exit, Failure};
+use crate::job::cannot_run;
+use crate::syntax;
+use crate::terminal::colour::{Colours, FAINT, STRONG};
+use crate::terminal::{Terminal, colour};
 
 /// Longest timeout of the health request that the shell sends at startup to see which cluster answers. It
 /// leaves time to try a second member if the first is unresponsive.
@@ -56,8 +58,8 @@ Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes."
 /// each command.
 pub struct Shell {
     target: Target,
-    /// Whether the context can be used.
-    resolved: Result<(), ContextError>,
+    /// Why the context cannot be used, if it cannot.
+    unresolved: Option<Failure>,
     is_json: bool,
     flags: ArgMatches,
     /// The user's password, which is read once and passed to each command.
@@ -72,8 +74,8 @@ impl Shell {
         }
         let flags = Globals::command().try_get_matches().ok()?;
         let globals = Globals::from_arg_matches(&flags).ok()?;
-        let (target, resolved) = Target::resolve(&globals, Certificates::ForCluster);
-        Some(Self { target, resolved, is_json: globals.json, flags, password: None })
+        let (target, resolved) = Target::resolve(&globals);
+        Some(Self { target, unresolved: resolved.err(), is_json: globals.json, flags, password: None })
     }
 
     /// Reads and runs commands until the user leaves or the terminal fails.
@@ -89,10 +91,7 @@ impl Shell {
         let greeted = runtime.block_on(self.greet(known.clone(), &mut terminal));
         match greeted.and_then(|()| self.read_commands(runtime, known, &mut terminal)) {
             Ok(()) => Exit::Done,
-            Err(error) => {
-                self.print_error(&mut terminal, &error);
-                error.exit()
-            }
+            Err(failure) => Reach::of(&self.target).report(&mut terminal, failure),
         }
     }
 
@@ -103,8 +102,8 @@ impl Shell {
         &mut self,
         known: Option<KnownClusters>,
         terminal: &mut Terminal<'_>,
-    ) -> Result<(), CliError> {
-        self.resolved.clone()?;
+    ) -> Result<(), Failure> {
+        self.unresolved.take().map_or(Ok(()), Err)?;
         if let Some((user, password)) = password::of_user(&self.target)? {
             self.target.login = Some(Login::new(user, &password));
             // Each command reads a context's password itself, so one with another `--addr` does not get it.
@@ -113,7 +112,7 @@ impl Shell {
             self.password = (!is_of_context).then_some(password);
         }
         let timeout = self.target.timeout.unwrap_or(Duration::MAX).min(GREETING_TIMEOUT);
-        let client = client_of(&self.target.clone().with_timeout(timeout), known)?;
+        let client = self.target.clone().with_timeout(timeout).client(known)?;
         let name = (STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
         terminal.highlighted("", name, ": `help` lists the commands, Tab completes, Ctrl-D exits")?;
         terminal.flush()?;
@@ -134,10 +133,7 @@ impl Shell {
                 return Err(error.into());
             }
             Err(error) => {
-                self.print_error(
-                    terminal,
-                    &CliError::from(error).explain_local_node(&self.target).explain_sources(&self.target),
-                );
+                Reach::of(&self.target).report(terminal, self.target.explain(error.into()).await);
             }
         }
         terminal.flush()
@@ -148,19 +144,22 @@ impl Shell {
         runtime: &Runtime,
         known: Option<KnownClusters>,
         terminal: &mut Terminal<'_>,
-    ) -> Result<(), CliError> {
+    ) -> Result<(), Failure> {
         // Look up this binary's path only once. After a package upgrade, the kernel would report the path of
         // the deleted old file.
         let program = env::current_exe().unwrap_or_else(|_| "aspen".into());
         // The shell must survive SIGINT and SIGQUIT. It catches them instead of ignoring them, because its
         // child processes would inherit an ignored signal.
-        let _context = runtime.enter();
-        let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
+        let is_interrupted = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGQUIT] {
+            signal_hook::flag::register(signal, is_interrupted.clone())?;
+        }
         let config = Config::builder()
             .completion_type(CompletionType::List)
-            .max_history_size(history::LINES_MAX_COUNT)?
+            .max_history_size(history::LINES_MAX_COUNT)
+            .map_err(unusable_terminal)?
             .build();
-        let mut editor = Editor::<_, FileHistory>::with_config(config)?;
+        let mut editor = Editor::<_, FileHistory>::with_config(config).map_err(unusable_terminal)?;
         editor.set_helper(Some(Completion { runtime, target: &self.target, known }));
         let mut history = HistoryFile::load(editor.history_mut(), terminal);
         let plain = self.target.context_name().map_or("aspen> ".to_owned(), |name| format!("aspen {name}> "));
@@ -174,13 +173,14 @@ impl Shell {
                     continue;
                 }
                 Err(ReadlineError::Eof) => return Ok(()),
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(unusable_terminal(error)),
             };
             history.add(editor.history_mut(), &text, terminal);
-            match self.run_text(&program, &text, terminal) {
+            is_interrupted.store(false, Ordering::SeqCst);
+            match self.run_text(&program, &text, &is_interrupted, terminal) {
                 Ok(ControlFlow::Break(())) => return Ok(()),
                 Ok(ControlFlow::Continue(())) => {}
-                Err(error) => self.print_error(terminal, &error),
+                Err(failure) => _ = Reach::of(&self.target).report(terminal, failure),
             }
             // The next prompt would erase the command's last line of output if that line has no newline. So
             // print a full row of spaces and a carriage return. The spaces wrap to a new line only if the
@@ -191,21 +191,22 @@ impl Shell {
         }
     }
 
-    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails, the
+    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails or is interrupted, the
     /// remaining ones are skipped. Returns `Break` if a command is `exit`.
     fn run_text(
         &self,
         program: &Path,
         text: &str,
+        is_interrupted: &AtomicBool,
         terminal: &mut Terminal<'_>,
-    ) -> Result<ControlFlow<()>, CliError> {
+    ) -> Result<ControlFlow<()>, Failure> {
         let mut commands = words::commands(text)?.into_iter().peekable();
         while let Some(words) = commands.next() {
             match definition().try_get_matches_from(&words) {
                 Ok(typed) if typed.subcommand_name() == Some("exit") => return Ok(ControlFlow::Break(())),
                 Ok(typed) => {
-                    let command = Command::from_arg_matches(&typed).ok();
-                    let logs_in = command.as_ref().is_some_and(Command::logs_in) && !names_caller(&typed);
+                    let row = Cli::from_arg_matches(&typed).ok().map(|cli| cli.prepare().row);
+                    let logs_in = row.is_some_and(Row::logs_in) && !names_caller(&typed);
                     let password = self.password.as_ref().filter(|_| logs_in);
                     let mut child = process::Command::new(program)
                         .args(self.kept_flags(&typed))
@@ -213,27 +214,22 @@ impl Shell {
                         .envs(self.target.shell_variable())
                         .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
-                        .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
+                        .map_err(|error| cannot_run(program, &error))?;
                     // Print the hint only after the child has started. The hint may tell the user to press
                     // Ctrl-C, which must already reach the child by then.
-                    if let Some(hint) = command.as_ref().and_then(hint) {
+                    if let Some(hint) = row.and_then(|row| row.shell_hint) {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    // `lock`, `elect`, `register`, `watch` and `backup --follow` can exit successfully after
-                    // Ctrl-C, so their success does not show that the user wants to continue. Never run the
-                    // remaining pasted lines after one of them.
-                    let may_be_interrupted = matches!(
-                        command,
-                        Some(Command::Lock(_) | Command::Elect(_) | Command::Register(_) | Command::Watch(_))
-                    ) || matches!(&command, Some(Command::Backup(args)) if args.follow);
-                    if child.wait()?.success() && !may_be_interrupted {
+                    // A command such as `elect` exits successfully after Ctrl-C, so success alone does not
+                    // show that the user wants to continue.
+                    if child.wait()?.success() && !is_interrupted.load(Ordering::SeqCst) {
                         continue;
                     }
                 }
-                Err(_) if usage::print_short_help(definition(), &words) => continue,
+                Err(_) if syntax::print_short_help(definition(), &words) => continue,
                 Err(error) => {
-                    usage::print_with_hint(&error, &env::args_os().skip(1).chain(words).collect::<Vec<_>>());
+                    syntax::print_with_hint(&error, &env::args_os().skip(1).chain(words).collect::<Vec<_>>());
                     if !error.use_stderr() {
                         continue;
                     }
@@ -273,10 +269,6 @@ impl Shell {
         }
         kept
     }
-
-    fn print_error(&self, terminal: &mut Terminal<'_>, error: &CliError) {
-        terminal.print_error(error, &Reach::of(&self.target));
-    }
 }
 
 /// Whether the typed command has its own `--user`, `--token-file` or `--context`, which then replaces the
@@ -295,7 +287,7 @@ fn definition() -> clap::Command {
         .no_binary_name(true)
         .subcommand(exit)
         .override_usage("COMMAND [OPTIONS]")
-        .help_template(HELP.replace("{subcommands}", help::COMMANDS))
+        .help_template(HELP.replace("{subcommands}", &listing(|_| true)))
         // Hide the global flags, except `--json`, in each command's help, where they would bury the command's
         // own flags.
         .mut_args(|flag| {
@@ -304,20 +296,7 @@ fn definition() -> clap::Command {
         })
 }
 
-/// Returns a short instruction, such as "type the value, then Ctrl-D", if `command` would otherwise wait
-/// without printing anything.
-fn hint(command: &Command) -> Option<&'static str> {
-    match command {
-        Command::Context(ContextCommand::Use { .. }) => {
-            Some("this shell keeps its cluster; start another one to switch")
-        }
-        Command::Watch(_) => Some("watching; press Ctrl-C to stop"),
-        Command::Put(args) if args.value.as_ref().is_some_and(|value| value == "-") => {
-            Some("type the value, then Ctrl-D")
-        }
-        Command::Txn(args) if args.file == Path::new("-") => {
-            Some("type the transaction as JSON, then Ctrl-D")
-        }
-        _ => None,
-    }
+fn unusable_terminal(error: ReadlineError) -> Failure {
+    let advice = "run a single command instead of the shell, such as `aspen status`";
+    Failure::usage("bad_terminal", format!("cannot use the terminal: {error}"), advice)
 }

@@ -6,6 +6,7 @@
 //! No error contains a password or a token.
 
 pub mod context;
+mod layers;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use self::context::{Connection, ContextError, Contexts};
+pub use self::layers::Layers;
 use crate::secret_file::{self, SecretFileError};
 use crate::tls::TlsFiles;
 use crate::token::HttpToken;
@@ -157,11 +159,6 @@ impl Environment {
         Self(std::env::vars_os().filter(|(name, _)| name == "CREDENTIALS_DIRECTORY").collect())
     }
 
-    /// The user to log in as. A token file wins over the variable.
-    pub fn user(&self, token_file: Option<&Path>) -> Option<String> {
-        self.text(USER).filter(|_| token_file.is_none())
-    }
-
     pub fn password_file(&self) -> Option<PathBuf> {
         Some(home::expand(self.text(PASSWORD_FILE)?.into()))
     }
@@ -210,16 +207,6 @@ impl Environment {
         self.contexts_file().map_or_else(|| Ok(Contexts::default()), |path| Contexts::read(&path))
     }
 
-    /// Reads a context over which the variables win. It has no password file if they supply a password.
-    ///
-    /// # Errors
-    /// [`ContextError`].
-    pub fn context_below_variables(&self, name: &str) -> Result<Connection, ContextError> {
-        let mut context = self.contexts()?.get(name)?;
-        context.password_file.take_if(|_| self.text(PASSWORD_FILE).or(self.text(PASSWORD)).is_some());
-        Ok(context)
-    }
-
     /// The variables that are set, and replace the current context or a part of it.
     pub fn overriding_variables(&self) -> Vec<&'static str> {
         let all = [CONTEXT, CONFIG, ADDR, CLUSTER_ID, TOKEN_FILE, USER, CA_CERT, CERT, CERT_KEY];
@@ -227,14 +214,14 @@ impl Environment {
     }
 
     fn builder(&self) -> Result<KvClientBuilder, EnvError> {
-        let mut given = self.connection()?;
+        let layers = Layers::new(Connection::default(), self, |_| true)?;
+        let mut given = layers.given();
         match self.get(CONTEXT).map(|name| name.to_string_lossy()) {
             Some(name) if name.is_empty() => {
                 Err(invalid(CONTEXT, "it is empty; name a context, or unset it"))
             }
             Some(name) if name != context::NONE => {
-                let merged = given.over(&name, self.context_below_variables(&name)?)?;
-                Ok(self.builder_in_context(&name, merged)?)
+                Ok(self.builder_in_context(&name, layers.over_context(self, &name)?)?)
             }
             _ if !given.addr.is_empty() => self.builder_of(given),
             _ if matches!(self.settings_file().try_exists(), Ok(false)) => {
@@ -245,26 +232,8 @@ impl Environment {
         }
     }
 
-    fn connection(&self) -> Result<Connection, EnvError> {
-        let list = self.get(ADDR).map(|list| list.to_string_lossy());
-        let addresses =
-            list.iter().flat_map(|list| list.split(',').map(move |address| parse(ADDR, address, list)));
-        let cluster_id = self.get(CLUSTER_ID).map(|id| id.to_string_lossy());
-        let token_file = self.path(TOKEN_FILE)?;
-        Ok(Connection {
-            addr: addresses.collect::<Result<_, _>>()?,
-            cluster_id: cluster_id.map(|id| parse(CLUSTER_ID, &id, &id)).transpose()?,
-            user: self.user(token_file.as_deref()),
-            token_file,
-            password_file: None,
-            ca_cert: self.path(CA_CERT)?,
-            cert: self.path(CERT)?,
-            cert_key: self.path(CERT_KEY)?,
-        })
-    }
-
     fn builder_of_context(&self, name: &str) -> Result<KvClientBuilder, ContextError> {
-        self.builder_in_context(name, Connection::default().over(name, self.contexts()?.get(name)?)?)
+        self.builder_in_context(name, Layers::default().over_context(self, name)?)
     }
 
     /// Like [`Self::builder_of`], but the client stays with its addresses, and errors name the context
@@ -301,11 +270,11 @@ impl Environment {
         ))
     }
 
-    fn path(&self, variable: &'static str) -> Result<Option<PathBuf>, EnvError> {
-        match self.get(variable) {
-            Some(path) if path.is_empty() => Err(invalid(variable, "it is empty; name a file, or unset it")),
-            path => Ok(path.map(|path| home::expand(path.into()))),
-        }
+    fn path(&self, variable: &'static str) -> Result<PathBuf, EnvError> {
+        let path = self.get(variable).filter(|path| !path.is_empty());
+        Ok(home::expand(
+            path.ok_or_else(|| invalid(variable, "it is empty; name a file, or unset it"))?.into(),
+        ))
     }
 
     /// The value of a variable, unless it is empty or is not UTF-8.

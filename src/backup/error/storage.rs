@@ -19,7 +19,10 @@ pub enum Cause {
     Input,
     /// The same attempt may succeed later.
     Outage,
+    /// The arguments are valid, but the cluster or the store is in a state that forbids the operation.
     Refusal,
+    /// A change may or may not have taken effect.
+    UnknownOutcome,
 }
 
 #[derive(Debug, thiserror::Error)]

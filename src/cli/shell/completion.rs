@@ -12,8 +12,7 @@ use tokio::runtime::Runtime;
 use super::definition;
 use super::keys::{self, Level};
 use super::words::{Typed, escape};
-use crate::client_of;
-use crate::target::Target;
+use crate::connection::Target;
 
 pub(super) struct Completion<'a> {
     pub(super) runtime: &'a Runtime,
@@ -35,7 +34,7 @@ impl Completer for Completion<'_> {
             Expected::Key => {
                 // Create a new client for each completion, because the async runtime does not run between two
                 // presses of Tab, and so cannot keep connections alive.
-                let client = client_of(self.target, self.known.clone());
+                let client = self.target.client(self.known.clone());
                 let level = client.map(|client| self.runtime.block_on(keys::list(&client, &word)));
                 key_candidates(&level.unwrap_or_default(), &word)
             }

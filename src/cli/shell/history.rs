@@ -7,7 +7,7 @@ use aspen_access::CLIENT_TOKEN_PREFIX;
 use aspen_transport::ticket::join::JoinTicket;
 use rustyline::history::{FileHistory, History};
 
-use crate::output::Terminal;
+use crate::terminal::Terminal;
 
 /// Maximum number of lines in the shell's history. That covers weeks of use, and keeps the file quick to read
 /// at startup.

@@ -10,11 +10,10 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
+use aspen_client::printable::needs_escape;
 use data_encoding::HEXLOWER_PERMISSIVE;
 
-use aspen_client::printable::needs_escape;
-
-use crate::error::CliError;
+use crate::failure::Failure;
 
 /// Typed text, split into commands and words. The last word may be unfinished, as it is during Tab
 /// completion.
@@ -112,10 +111,15 @@ fn unescape(rest: &mut &[u8]) -> Option<u8> {
 
 /// Splits `text` into commands, one per non-empty line, and each command into words. Fails on invalid quoting
 /// or unsupported shell syntax.
-pub(super) fn commands(text: &str) -> Result<Vec<Vec<OsString>>, CliError> {
+pub(super) fn commands(text: &str) -> Result<Vec<Vec<OsString>>, Failure> {
     let mut typed = Typed::scan(text);
     typed.end_command();
-    typed.mistake.map_or(Ok(typed.commands), |mistake| Err(CliError::Quoting { mistake }))
+    let Some(mistake) = typed.mistake else { return Ok(typed.commands) };
+    Err(Failure::usage(
+        "bad_quoting",
+        format!("{mistake}; nothing was run"),
+        r"put a backslash before a special character, as in \' or \$, and write other bytes as \x01 to \xff",
+    ))
 }
 
 /// Escapes `bytes` so that the interactive shell reads them back as a single word. The result contains no

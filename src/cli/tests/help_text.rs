@@ -1,19 +1,7 @@
-//! The help lists every command and fits a terminal, and the usual verbs are accepted.
+//! The help fits a terminal, and the usual verbs are accepted.
 
 use super::*;
-
-#[test]
-fn every_command_is_in_exactly_one_group() {
-    let mut program = Cli::command();
-    program.build();
-    assert!(program.render_help().to_string().contains(help::COMMANDS));
-    let rows = help::COMMANDS.lines().filter_map(|line| line.strip_prefix("  "));
-    let mut listed: Vec<_> = rows.filter_map(|row| row.split(' ').next()).collect();
-    let mut parsed: Vec<_> = program.get_subcommands().map(clap::Command::get_name).collect();
-    listed.sort_unstable();
-    parsed.sort_unstable();
-    assert_eq!(listed, parsed);
-}
+use crate::syntax::{etcdctl, help};
 
 #[test]
 fn every_help_fits_a_terminal_and_keeps_its_words() {

@@ -1,0 +1,41 @@
+//! `aspen upgrade finalize`, which raises the cluster version.
+
+use clap::{Args, Subcommand};
+
+use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::failure::{Exit, Failure};
+use crate::terminal::Terminal;
+
+/// Finish an upgrade of the cluster
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    #[command(subcommand)]
+    command: UpgradeCommand,
+}
+
+/// The commands of `aspen upgrade`.
+#[derive(Debug, Subcommand)]
+enum UpgradeCommand {
+    /// End the downgrade window and raise the cluster version now; the previous release cannot be reinstalled
+    /// afterwards
+    Finalize,
+}
+
+impl Run for UpgradeArgs {
+    fn row(&self) -> Row {
+        let UpgradeCommand::Finalize = self.command;
+        Row::new(Contact::LogsIn, Effect::Administers, Output::Report, OnClosedPipe::Continue, Writing::Once)
+    }
+
+    async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
+        let finalized = session.client.admin().finalize_upgrade().await?;
+        let version = finalized.cluster_version;
+        let text = if finalized.raised {
+            format!("raised the cluster version to {version}")
+        } else {
+            format!("the cluster is already at version {version}")
+        };
+        terminal.result(&finalized, &text)?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,149 @@
+//! `aspen put`.
+
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::json::{Encoding, WriteReplyForm};
+use aspen_model::{Compare, PutRequest, TxnRequest, limits};
+use clap::Args;
+
+use crate::arguments::duration::lock_ttl_s;
+use crate::arguments::lease_id::{explain_id, hexadecimal};
+use crate::arguments::{bytes, home_path};
+use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::connection::{Target, password};
+use crate::failure::{Exit, Failure};
+use crate::terminal::{Leased, Terminal, readable};
+
+/// Set the value of a key
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  aspen put greeting hello\n  aspen put cert --file cert.pem\n  aspen put owner ann --if-absent --ttl 10m"
+)]
+pub(crate) struct PutArgs {
+    /// The key
+    key: OsString,
+    /// The value, or - to read it from standard input
+    #[arg(allow_hyphen_values = true, required_unless_present = "file")]
+    value: Option<OsString>,
+    /// Store the bytes of this file as the value
+    #[arg(long, value_name = "FILE", conflicts_with = "value", value_parser = home_path())]
+    file: Option<PathBuf>,
+    /// Store the input even if it is empty
+    #[arg(long)]
+    allow_empty: bool,
+    /// Delete the key after this time, by attaching it to a new lease
+    #[arg(long, value_name = "TIME", conflicts_with = "lease", value_parser = lock_ttl_s)]
+    ttl: Option<u64>,
+    /// Only create the key; if it exists, change nothing and exit with 1
+    #[arg(long)]
+    if_absent: bool,
+    /// Attach the key to this lease (hexadecimal ID); the key is deleted when the lease expires
+    #[arg(long, value_name = "ID", value_parser = hexadecimal)]
+    lease: Option<u64>,
+}
+
+impl Run for PutArgs {
+    fn row(&self) -> Row {
+        let hint =
+            self.value.as_ref().is_some_and(|value| value == "-").then_some("type the value, then Ctrl-D");
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+            .with_shell_hint(hint)
+    }
+
+    fn refuse_mistakes(&self) -> Result<(), Failure> {
+        if self.lease == Some(0) {
+            return Err(Failure::bad_input(
+                "--lease 0 means no lease, so the key would never expire; nothing was changed",
+                "use --ttl to make the key expire, or leave out --lease",
+            ));
+        }
+        // A value after `--` is meant literally, so it is no mistake. The raw arguments are searched, because
+        // clap does not report whether it has seen `--`.
+        let Some(value) = self.value.as_ref().filter(|_| env::args_os().all(|word| word != "--")) else {
+            return Ok(());
+        };
+        match value.as_bytes() {
+            [b'-', b'-', letter, ..] | [b'-', letter, ..] if letter.is_ascii_alphabetic() => {
+                Err(Failure::bad_input(
+                    "the value looks like a flag, but put has no such flag; nothing was changed",
+                    "to store it as text, write -- before it",
+                ))
+            }
+            [b'@', path @ ..] if Path::new(OsStr::from_bytes(path)).is_file() => Err(Failure::bad_input(
+                "the value is the name of a file with an @, and not its content; nothing was changed",
+                "use --file for the content. To store the name, write -- before it",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
+        let client = &session.client;
+        refuse_shared_pipe(&session.target, &self)?;
+        let key = bytes(self.key);
+        let value = match self.value {
+            Some(value) if value != "-" => value.into_encoded_bytes(),
+            _ => {
+                let path = self.file.as_deref().unwrap_or(Path::new("-"));
+                let value = terminal.read_input(path, limits::REQUEST_CEILING_BYTES)?;
+                if value.is_empty() && !self.allow_empty {
+                    return Err(Failure::bad_input(
+                        "the input is empty, as after a failed command; nothing was changed",
+                        "to store an empty value, add --allow-empty",
+                    ));
+                }
+                value
+            }
+        };
+        let absent =
+            self.if_absent.then(|| Compare::new(&key, CompareResult::Equal, TargetUnion::Version(0)));
+        let compare = Vec::from_iter(absent);
+        let given = self.lease.unwrap_or(0);
+        let (reply, granted) = if let Some(ttl_s) = self.ttl {
+            let (reply, granted) = client.put_with_ttl_if(compare, &key, value, ttl_s).await?;
+            (reply, Some(granted))
+        } else {
+            let put = PutRequest { lease: given.cast_signed(), ..PutRequest::new(&key, value) };
+            let txn = TxnRequest { compare, success: vec![put.into()], failure: Vec::new() };
+            (client.txn(txn).await.map_err(|error| explain_id(error, given))?, None)
+        };
+        if !reply.succeeded() {
+            return Err(Failure::negative(
+                "key_exists",
+                format!("the key {} already exists; nothing was changed", readable(&key)),
+                "to overwrite it, leave out --if-absent",
+            ));
+        }
+        let lease = granted.map_or(given, |granted| granted.lease);
+        if terminal.is_json() {
+            terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
+        } else {
+            let expiry =
+                granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
+            terminal.line(&format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
+        }
+        Ok(Exit::Done)
+    }
+}
+
+/// Refuses a put that would read its value from the same pipe as the password. Reading the password empties
+/// the pipe, so the put would store an empty value.
+fn refuse_shared_pipe(target: &Target, put: &PutArgs) -> Result<(), Failure> {
+    let pipe_at = |path: &Path| {
+        let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
+        file.file_type().is_fifo().then(|| (file.dev(), file.ino()))
+    };
+    let source = put.file.as_deref().or(put.value.as_ref().filter(|value| *value == "-").map(Path::new));
+    match source.and_then(pipe_at).zip(password::file_of(target).as_deref().and_then(pipe_at)) {
+        Some((value, password)) if value == password && target.login.is_some() => Err(Failure::bad_input(
+            "the password and the value cannot come from the same pipe; nothing was changed",
+            password::SUPPLY_ADVICE,
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,43 @@
+//! `aspen compact`.
+
+use aspen_model::json::{Encoding, WriteReplyForm};
+use aspen_model::{Revision, signed};
+use clap::Args;
+use serde::Serialize;
+
+use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::failure::{Exit, Failure};
+use crate::terminal::Terminal;
+
+/// Compact the history: discard all revisions before the given one
+#[derive(Debug, Args)]
+pub(crate) struct CompactArgs {
+    /// The oldest revision to keep
+    #[arg(value_name = "REVISION")]
+    revision: u64,
+}
+
+#[derive(Serialize)]
+struct Compacted {
+    #[serde(flatten)]
+    reply: WriteReplyForm,
+    compacted_revision: u64,
+}
+
+impl Run for CompactArgs {
+    fn row(&self) -> Row {
+        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, OnClosedPipe::Continue, Writing::Once)
+    }
+
+    async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
+        let revision = self.revision;
+        let reply = session.client.compact(Revision::from(signed(revision))).await?;
+        if terminal.is_json() {
+            let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
+            terminal.json(&Compacted { reply, compacted_revision: revision })?;
+        } else {
+            terminal.line(&format!("compacted the history before revision {revision}"))?;
+        }
+        Ok(Exit::Done)
+    }
+}
