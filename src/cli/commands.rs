@@ -10,6 +10,7 @@ mod jobs;
 mod keys;
 mod monitoring;
 mod overview;
+mod prelude;
 mod reach;
 mod reading;
 mod revisions;
@@ -20,11 +21,10 @@ use clap::{Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 
 pub(crate) use self::reach::Reach;
-pub(crate) use self::row::{Contact, Effect, Output, Row, Suggested};
+pub(crate) use self::row::{Contact, Row};
 pub(crate) use self::session::{Session, cluster_note};
 use crate::arguments::Globals;
 use crate::failure::{Exit, Failure};
-pub(crate) use crate::outcome::{OnClosedPipe, Writing};
 use crate::terminal::Terminal;
 
 /// Defines from one table the enum of all commands, the match that prepares one, and their list in the help.

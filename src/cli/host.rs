@@ -106,7 +106,8 @@ fn reword_for(name: &str, text: &str) -> String {
     reworded + rest
 }
 
-/// Whether `text` ends inside a quoted argument of a command in backticks. Such an argument is the user's text.
+/// Whether `text` ends inside a quoted argument of a command in backticks. Such an argument is the user's
+/// text.
 fn ends_in_quotes(text: &str) -> bool {
     let text = text.replace("\\`", "").replace("\\'", "");
     let command = text.rsplit('`').next().unwrap_or_default();

@@ -29,11 +29,11 @@ use std::pin::Pin;
 use aspen_client::KnownClusters;
 
 pub use self::commands::Cli;
-use self::commands::{Contact, OnClosedPipe, Output, Prepared, Reach, Row, Session, cluster_note};
+use self::commands::{Contact, Prepared, Reach, Row, Session, cluster_note};
 use self::connection::{Target, password};
 pub use self::failure::Exit;
 use self::failure::Failure;
-use self::outcome::Stdout;
+use self::outcome::{Output, Stdout};
 pub use self::shell::Shell;
 pub use self::syntax::{parse, parse_with_hints};
 pub use self::terminal::Terminal;
@@ -55,12 +55,12 @@ pub fn run(
 async fn run_command(command: Prepared, known: Option<KnownClusters>, terminal: Terminal<'_>) -> Exit {
     let Prepared { globals, row, checked, start } = command;
     let Terminal { stdin, stdout, stderr, is_interactive, colours, .. } = terminal;
-    let stdout = &mut Stdout { stream: stdout, on_closed_pipe: row.on_closed_pipe };
+    let stdout = &mut Stdout { stream: stdout, output: row.output };
     let colours = if globals.json { Colours::OF_JSON } else { colours };
     let shows_report = row.output == Output::Report;
     let terminal = &mut Terminal { stdin, stdout, stderr, is_interactive, colours, shows_report };
     let checked =
-        checked.and_then(|()| if row.output == Output::Secret { private_output::protect() } else { Ok(()) });
+        checked.and_then(|()| if row.output.is_secret() { private_output::protect() } else { Ok(()) });
     let (mut target, resolved) = Target::resolve(&globals);
     let is_connected = row.contact != Contact::None;
     let mut caught = None;
@@ -81,7 +81,7 @@ async fn run_command(command: Prepared, known: Option<KnownClusters>, terminal: 
     };
     let failure = match run.await {
         Ok(exit) => return exit,
-        Err(failure) if failure.is_closed_pipe() && row.on_closed_pipe == OnClosedPipe::Stop => {
+        Err(failure) if failure.is_closed_pipe() && row.output.ends_with_its_reader() => {
             return Exit::Done;
         }
         Err(failure) if is_connected => target.explain(failure).await,
@@ -104,8 +104,6 @@ fn announce(row: Row, target: &Target, terminal: &mut Terminal<'_>) -> Option<St
     let ignored_user = password::ignored_user_warning(target).filter(|_| row.logs_in());
     let ignored_destination = target.ignored_destination_warning().filter(|_| row.contact != Contact::None);
     let warnings: Vec<_> = ignored_user.into_iter().chain(ignored_destination.as_deref()).collect();
-    if !terminal.is_json() {
-        warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
-    }
+    warnings.iter().for_each(|warning| terminal.remark(&format!("warning: {warning}")));
     (terminal.is_json() && !warnings.is_empty()).then(|| warnings.join("; "))
 }

@@ -14,27 +14,45 @@ use aspen_model::{code, key_count};
 use crate::failure::{Exit, Failure};
 use crate::terminal::signals::{Caught, Signals};
 
-/// What happens to a command if a reader such as `head` closes the standard output.
+/// What a command writes to the standard output. That decides what happens if a reader such as `head` closes
+/// it, and whether a file that receives it is made private.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnClosedPipe {
-    /// The command runs to its end without output, and keeps its own exit code.
-    Continue,
-    /// The command stops with success, because its output can be long or endless, and the reader has seen
-    /// enough.
-    Stop,
-    /// The command fails, because it has created something that is useless without the output.
-    Fail,
+pub(crate) enum Output {
+    /// A result that may have keys and values. After a closed pipe the command runs to its end, and keeps its
+    /// own exit code.
+    Data,
+    /// Like `Data`, but with neither keys nor values, so the advice in it is reworded for a host.
+    Report,
+    /// Data that can be long or endless. A closed pipe stops the command with success, because the reader has
+    /// seen enough.
+    Stream,
+    /// Like `Stream`, for a credential or a copy of the cluster's data. Its file is made private.
+    Secret,
+    /// The name of something new that is useless without it, such as a lease. A closed pipe is a failure.
+    NewId,
+    /// Like `NewId`, for a credential. Its file is made private.
+    NewSecret,
+}
+
+impl Output {
+    pub(crate) fn is_secret(self) -> bool {
+        matches!(self, Self::Secret | Self::NewSecret)
+    }
+
+    pub(crate) fn ends_with_its_reader(self) -> bool {
+        matches!(self, Self::Stream | Self::Secret)
+    }
 }
 
 /// A command's standard output. It discards what a closed pipe refuses, if the command is to continue.
 pub(crate) struct Stdout<'a> {
     pub(crate) stream: &'a mut dyn Write,
-    pub(crate) on_closed_pipe: OnClosedPipe,
+    pub(crate) output: Output,
 }
 
 impl Stdout<'_> {
     fn ignores(&self, error: &io::Error) -> bool {
-        self.on_closed_pipe == OnClosedPipe::Continue && error.kind() == ErrorKind::BrokenPipe
+        matches!(self.output, Output::Data | Output::Report) && error.kind() == ErrorKind::BrokenPipe
     }
 }
 

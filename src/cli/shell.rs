@@ -191,8 +191,8 @@ impl Shell {
         }
     }
 
-    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails or is interrupted, the
-    /// remaining ones are skipped. Returns `Break` if a command is `exit`.
+    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails or is
+    /// interrupted, the remaining ones are skipped. Returns `Break` if a command is `exit`.
     fn run_text(
         &self,
         program: &Path,

@@ -103,6 +103,13 @@ impl Terminal<'_> {
         self.note_with_keys(&host::reword(&printable::without_passwords(text)));
     }
 
+    /// Like `note`, for a remark that `--json` leaves out.
+    pub(crate) fn remark(&mut self, text: &str) {
+        if !self.is_json() {
+            self.note(text);
+        }
+    }
+
     /// Like `note`, for a note with users' text, which must not be reworded for a host.
     pub(crate) fn note_with_names(&mut self, text: &str) {
         self.note_with_keys(&printable::without_passwords(text));

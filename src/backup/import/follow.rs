@@ -100,7 +100,8 @@ impl<'c> Follower<'c> {
     }
 
     /// Copies the source's changes as they arrive. After the first interrupt, copies the remaining changes up
-    /// to the source's current revision, and returns. A second interrupt aborts with an error. `interrupted` returns at each interrupt.
+    /// to the source's current revision, and returns. A second interrupt aborts with an error. `interrupted`
+    /// returns at each interrupt.
     pub async fn follow(&mut self, mut interrupted: impl AsyncFnMut()) -> Result<(), Error> {
         let (source, client, leases) = (self.source, self.client, self.leases);
         let stop = Notify::new();

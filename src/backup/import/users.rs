@@ -41,8 +41,8 @@ impl SourceUsers {
         self.found.clone()
     }
 
-    /// Reports how many of the source's users and roles were copied, and which were skipped. Also reports what
-    /// the operator must still do: set passwords and enable authentication.
+    /// Reports how many of the source's users and roles were copied, and which were skipped. Also reports
+    /// what the operator must still do: set passwords and enable authentication.
     pub(super) fn explain(&self, notes: Notes<'_>, report: &RestoreReportForm) {
         catalog::note_users(notes, report);
         if report.added_users > 0 {

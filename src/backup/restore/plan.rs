@@ -115,8 +115,8 @@ impl Plan {
         }
     }
 
-    /// After the commit, reports what the restore did to users, roles, clients and authentication, and what it
-    /// left out.
+    /// After the commit, reports what the restore did to users, roles, clients and authentication, and what
+    /// it left out.
     pub fn explain(&self, notes: Notes<'_>, report: Option<&RestoreReportForm>) {
         self.notes.iter().for_each(|note| notes(note));
         if let Some(warning) = catalog::large_key_warning(self.largest_bytes) {

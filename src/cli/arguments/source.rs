@@ -95,12 +95,11 @@ impl SourceArgs {
         let credentials = s3::credentials_file(&self.access().s3, &s3::of_process).filter(|_| is_object);
         let credentials_dir = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
         for path in self.identity.iter().chain(&credentials) {
-            if !terminal.is_json()
-                && let Ok(metadata) = path.metadata()
+            if let Ok(metadata) = path.metadata()
                 && metadata.is_file()
                 && let Err(exposed) = secret_file::check_mode(path, &metadata, credentials_dir.as_deref())
             {
-                terminal.note(&exposed.to_string());
+                terminal.remark(&exposed.to_string());
             }
         }
     }

@@ -1,10 +1,9 @@
 //! `aspen completion`.
 
-use clap::{Args, CommandFactory};
+use clap::CommandFactory;
 
-use crate::commands::{Cli, Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::Cli;
+use crate::commands::prelude::*;
 
 const HELP: &str = "\
 Examples:
@@ -21,7 +20,7 @@ pub(crate) struct CompletionArgs {
 
 impl Run for CompletionArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::None, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::None, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     async fn run(self, _: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -1,5 +1,5 @@
-//! Makes the commands that advice suggests reach the user's cluster, by repeating the connection's flags, such
-//! as `--addr`.
+//! Makes the commands that advice suggests reach the user's cluster, by repeating the connection's flags,
+//! such as `--addr`.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -10,7 +10,8 @@ use aspen_client::printable::may_be_secret;
 use clap::Parser;
 use clap::error::ErrorKind;
 
-use crate::commands::{Cli, Suggested};
+use super::Cli;
+use super::row::Suggested;
 use crate::connection::Target;
 use crate::failure::{Exit, Failure};
 use crate::host;

@@ -5,14 +5,13 @@
 //!
 //! Nothing has a default that decides about secrets, destroyed data or the outcome of a write.
 
-use crate::outcome::{OnClosedPipe, Writing};
+use crate::outcome::{Output, Writing};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Row {
     pub contact: Contact,
     pub effect: Effect,
     pub output: Output,
-    pub on_closed_pipe: OnClosedPipe,
     pub writing: Writing,
     pub suggested: Suggested,
     /// What the shell prints if the command would otherwise wait without a word, or would surprise its user.
@@ -44,17 +43,6 @@ pub(crate) enum Effect {
     Destroys,
 }
 
-/// What a command writes to the standard output.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Output {
-    /// It may have keys and values, so it is never reworded.
-    Data,
-    /// It has neither keys nor values, so the advice in it is reworded for a host.
-    Report,
-    /// It is a credential or a copy of the cluster's data, so a file that receives it is made private.
-    Secret,
-}
-
 /// Which of the user's connection flags a command gets if a message suggests it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suggested {
@@ -72,15 +60,9 @@ pub(crate) enum Suggested {
 }
 
 impl Row {
-    pub(super) fn new(
-        contact: Contact,
-        effect: Effect,
-        output: Output,
-        on_closed_pipe: OnClosedPipe,
-        writing: Writing,
-    ) -> Self {
+    pub(super) fn new(contact: Contact, effect: Effect, output: Output, writing: Writing) -> Self {
         let suggested = if contact == Contact::None { Suggested::AsWritten } else { Suggested::WithFlags };
-        Self { contact, effect, output, on_closed_pipe, writing, suggested, shell_hint: None }
+        Self { contact, effect, output, writing, suggested, shell_hint: None }
     }
 
     pub(super) fn suggested(self, suggested: Suggested) -> Self {

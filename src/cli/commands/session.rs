@@ -7,7 +7,8 @@ use aspen_client::token::HttpToken;
 use aspen_client::{ClientError, KnownClusters, KvClient, Login};
 use aspen_model::code;
 
-use crate::commands::{Contact, Effect, Reach, Row};
+use super::reach::Reach;
+use super::row::{Contact, Effect, Row};
 use crate::connection::sources::Source;
 use crate::connection::{Target, password};
 use crate::failure::Failure;
@@ -43,8 +44,8 @@ impl Session {
     /// note that says so. It suits commands that only follow or announce the present state, and so need
     /// nothing of the old cluster's history.
     ///
-    /// The proof is that a new cluster answers at all addresses, and admits the command's client token. Such a
-    /// token is random, and reaches another cluster only in a backup. A command that was given a cluster ID
+    /// The proof is that a new cluster answers at all addresses, and admits the command's client token. Such
+    /// a token is random, and reaches another cluster only in a backup. A command that was given a cluster ID
     /// never changes its cluster.
     pub(super) fn successor(&self, error: &ClientError) -> Option<(KvClient, String)> {
         // A node names its cluster only to a sender that it has admitted.
@@ -96,9 +97,7 @@ async fn connect(
         }
         Err(error) => return Err(error.into()),
     };
-    if !terminal.is_json() {
-        terminal.note(warning);
-    }
+    terminal.remark(warning);
     Ok(client)
 }
 

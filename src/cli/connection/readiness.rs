@@ -38,8 +38,8 @@ pub(crate) async fn read_reason(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// If a command has failed because the unit's or the host's node has not opened its client port, says what the
-/// node waits for.
+/// If a command has failed because the unit's or the host's node has not opened its client port, says what
+/// the node waits for.
 pub(super) async fn explain(failure: Failure) -> Failure {
     let Some(ClientError::Unreachable { tried, cause, outcome_unknown: None, .. }) = failure.cause() else {
         return failure;

@@ -17,8 +17,8 @@ pub enum Exit {
     /// too, such as a lost lock or a failed call to an import's source.
     Unavailable,
     /// The cluster refused the request, or the command itself refused to continue, for example because the
-    /// cluster is not empty, or would expose protected keys. A restore or import that is interrupted before it changes anything gets this
-    /// code too.
+    /// cluster is not empty, or would expose protected keys. A restore or import that is interrupted before
+    /// it changes anything gets this code too.
     Refused,
     /// A change may or may not have taken effect, or it was applied and its result could not be reported.
     OutcomeUnknown,

@@ -601,8 +601,8 @@ impl Store {
         }
     }
 
-    /// Returns the old tables. They must be dropped outside all locks, because that can be slow: it may free a
-    /// layer of changes, or close a database file that was replaced.
+    /// Returns the old tables. They must be dropped outside all locks, because that can be slow: it may free
+    /// a layer of changes, or close a database file that was replaced.
     fn publish_tables(&self, writer: &TableWriter) -> Option<Tables> {
         let tables = (!writer.is_partial()).then(|| Tables::from(writer))?;
         let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);

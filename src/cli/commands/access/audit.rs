@@ -2,11 +2,8 @@
 
 use aspen_backup::moment::time_of;
 use aspen_model::json::AuditRecordForm;
-use clap::Args;
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// Show the audit log: changes to members, tickets, clients, users and roles, backups and restores
 #[derive(Debug, Args)]
@@ -18,7 +15,7 @@ pub(crate) struct AuditArgs {
 
 impl Run for AuditArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

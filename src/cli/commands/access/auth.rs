@@ -3,9 +3,7 @@
 use clap::Subcommand;
 use serde_json::json;
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// Show, enable or disable the authentication of users
 #[derive(Debug, Subcommand)]
@@ -25,7 +23,7 @@ impl Run for AuthCommand {
             Self::Enable => Effect::Administers,
             Self::Disable => Effect::Destroys,
         };
-        Row::new(Contact::LogsIn, effect, Output::Report, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, effect, Output::Report, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

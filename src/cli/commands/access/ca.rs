@@ -1,13 +1,10 @@
 //! `aspen ca`.
 
-use clap::Args;
 use serde_json::json;
 
 use super::local_secret::SecretArgs;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::local_node::{LocalNode, read_secret};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
 
 const HELP: &str = "\
 The certificate is the same on all members, and is no secret. While the cluster secret has two lines, there are
@@ -27,7 +24,7 @@ pub(crate) struct CaArgs {
 
 impl Run for CaArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::None, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::None, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -10,17 +10,17 @@ use aspen_client::KvClient;
 use aspen_model::clock::now_ms;
 use aspen_model::json::{ClientForm, ClientsForm, NewClient, NewClientForm, RightsForm};
 use aspen_model::{PublicKey, code};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use self::files::ClientFiles;
 use self::rotate::Rotation;
 use crate::arguments::duration::ticket_ttl_s;
 use crate::arguments::home_path;
 use crate::arguments::mistakes::refuse_star;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Reach, Row, Run, Session, Suggested, Writing};
+use crate::commands::Reach;
+use crate::commands::prelude::*;
 use crate::connection::Target;
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, readable};
+use crate::terminal::readable;
 use crate::words::Words;
 
 const IN_SETTINGS: &str = ", in this node's settings";
@@ -159,17 +159,15 @@ Examples:
 
 impl Run for ClientCommand {
     fn row(&self) -> Row {
-        let row = |effect, writing| {
-            Row::new(Contact::LogsIn, effect, Output::Data, OnClosedPipe::Continue, writing)
+        let (effect, output, writing) = match self {
+            Self::Add(args) if args.out.is_none() => (Effect::Administers, Output::NewSecret, Writing::Once),
+            Self::Add(_) => (Effect::Administers, Output::Data, Writing::Once),
+            Self::List | Self::Show { .. } => (Effect::Ordinary, Output::Data, Writing::Once),
+            Self::Change(_) | Self::Revoke { .. } => (Effect::Destroys, Output::Data, Writing::Once),
+            Self::Rotate { .. } => (Effect::Destroys, Output::Data, Writing::InSteps),
         };
-        let add = row(Effect::Administers, Writing::Once).suggested(Suggested::ForElsewhere);
-        match self {
-            Self::Add(args) if args.out.is_some() => add,
-            Self::Add(_) => Row { output: Output::Secret, on_closed_pipe: OnClosedPipe::Fail, ..add },
-            Self::List | Self::Show { .. } => row(Effect::Ordinary, Writing::Once),
-            Self::Change(_) | Self::Revoke { .. } => row(Effect::Destroys, Writing::Once),
-            Self::Rotate { .. } => row(Effect::Destroys, Writing::InSteps),
-        }
+        let row = Row::new(Contact::LogsIn, effect, output, writing);
+        if let Self::Add(_) = self { row.suggested(Suggested::ForElsewhere) } else { row }
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

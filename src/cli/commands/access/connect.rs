@@ -21,13 +21,10 @@ use aspen_model::{TicketId, code};
 use aspen_store::files::disk::{RealDisk, replace_file};
 use aspen_transport::network::identity::Identity;
 use aspen_transport::peer::tunnel::{ClientTicket, LocalUsers, Tunnel, TunnelError, TunnelEvent};
-use clap::Args;
 
 use crate::arguments::home_path;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
+use crate::commands::prelude::*;
 use crate::host;
-use crate::terminal::Terminal;
 use crate::terminal::signals::Interrupts;
 
 /// Default timeout of the first connection. Later connections are retried without a limit.
@@ -88,7 +85,7 @@ fn loopback(text: &str) -> Result<SocketAddr, String> {
 
 impl Run for ConnectArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::None, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::None, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     async fn run(mut self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -23,11 +23,9 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use crate::arguments::context_name;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::parent::{PARENT_CONTEXT, Parent};
 use crate::connection::password;
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
 
 /// Longest wait for other commands that change the file. Each of them needs two syncs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -116,8 +114,7 @@ impl Run for ContextCommand {
     fn row(&self) -> Row {
         let hint = matches!(self, Self::Use { .. })
             .then_some("this shell keeps its cluster; start another one to switch");
-        Row::new(Contact::None, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
-            .with_shell_hint(hint)
+        Row::new(Contact::None, Effect::Ordinary, Output::Data, Writing::Once).with_shell_hint(hint)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -15,6 +15,6 @@ pub(super) fn list(terminal: &mut Terminal<'_>, names: &[String], if_empty: &str
 }
 
 pub(super) fn confirm(terminal: &mut Terminal<'_>, done: &str) -> Result<Exit, Failure> {
-    terminal.line(if terminal.is_json() { r#"{"done":true}"# } else { done })?;
+    terminal.result(&serde_json::json!({ "done": true }), done)?;
     Ok(Exit::Done)
 }

@@ -1,5 +1,5 @@
-//! The argument and the checks of `aspen ca` and `aspen token`, which print what follows from the cluster secret
-//! on this machine.
+//! The argument and the checks of `aspen ca` and `aspen token`, which print what follows from the cluster
+//! secret on this machine.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;

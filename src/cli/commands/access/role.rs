@@ -6,15 +6,14 @@ use aspen_client::KvClient;
 use aspen_model::messages::authpb::Permission;
 use aspen_model::messages::authpb::permission::Type;
 use aspen_model::{KeyRange, ROOT};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
 use super::listing::{confirm, list};
 use crate::arguments::bytes;
 use crate::arguments::mistakes::{refuse_prefix_as_key, refuse_star};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Encoded, Terminal, readable};
+use crate::commands::prelude::*;
+use crate::terminal::{Encoded, readable};
 
 /// Add, list and delete roles, and set their permissions
 #[derive(Debug, Subcommand)]
@@ -96,7 +95,7 @@ impl Run for RoleCommand {
             }
             Self::Delete { .. } => Effect::Destroys,
         };
-        Row::new(Contact::LogsIn, effect, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, effect, Output::Data, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

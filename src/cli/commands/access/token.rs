@@ -1,13 +1,10 @@
 //! `aspen token`.
 
-use clap::Args;
 use serde_json::json;
 
 use super::local_secret::SecretArgs;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::local_node::{LocalNode, read_secret};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
 
 const HELP: &str = "\
 With auto_tls and no token file, the token follows from the first line of the cluster secret. It signs you in to
@@ -24,7 +21,7 @@ pub(crate) struct TokenArgs {
 
 impl Run for TokenArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::None, Effect::Ordinary, Output::Secret, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::None, Effect::Ordinary, Output::Secret, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

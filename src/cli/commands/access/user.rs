@@ -6,16 +6,14 @@ use std::path::{Path, PathBuf};
 
 use aspen_access::declared::Password;
 use aspen_client::text;
+use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand};
 
 use super::listing::{confirm, list};
 use crate::arguments::home_path;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::password;
-use crate::failure::{Exit, Failure};
 use crate::host;
-use crate::terminal::Terminal;
 
 const HELP: &str = "\
 Users and their roles take effect once authentication is enabled. Nodes undo changes to what their settings declare.
@@ -97,7 +95,7 @@ impl Run for UserCommand {
             }
             Self::Delete { .. } => Effect::Destroys,
         };
-        Row::new(Contact::LogsIn, effect, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, effect, Output::Data, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -2,12 +2,9 @@
 //! connection's settings.
 
 use aspen_client::Caller;
-use clap::Args;
 use serde_json::{Map, json};
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// The width of the names in front of the values. The longest is `server certificate`.
 const NAME_COLUMNS: usize = 18;
@@ -19,7 +16,7 @@ pub(crate) struct WhoamiArgs;
 
 impl Run for WhoamiArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
@@ -38,7 +35,8 @@ impl Run for WhoamiArgs {
             )?;
             return Ok(Exit::Done);
         }
-        // The settings come first, because they are needed most if the cluster does not answer or refuses them.
+        // The settings come first, because they are needed most if the cluster does not answer or refuses
+        // them.
         for (name, value, source) in settings {
             print_line(terminal, name, &format!("{value} (from {source})"))?;
         }

@@ -27,14 +27,12 @@ use aspen_model::clock::now_ms;
 use aspen_model::{ClusterId, Revision};
 use aspen_store::copies::backup::BackupHeader;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, value_parser};
+use clap::value_parser;
 use serde::Serialize;
 
 use crate::arguments::source::SourceArgs;
 use crate::arguments::{duration, home_path};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 use crate::terminal::signals::Interrupts;
 
 /// Words that are commands elsewhere. As the name of a new backup they are a mistake, after which the cluster
@@ -149,15 +147,7 @@ impl Run for BackupArgs {
         let is_offline = self.check || self.list;
         let is_piped = self.file.as_os_str() == "-" && !is_offline && !self.follow;
         let output = if is_piped { Output::Secret } else { Output::Report };
-        // A backup to the standard output must see a closed pipe, for which it has a failure of its own.
-        let on_closed_pipe = if is_offline { OnClosedPipe::Continue } else { OnClosedPipe::Stop };
-        Row::new(
-            Contact::unless_offline(is_offline),
-            Effect::Ordinary,
-            output,
-            on_closed_pipe,
-            Writing::Incidental,
-        )
+        Row::new(Contact::unless_offline(is_offline), Effect::Ordinary, output, Writing::Incidental)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -8,15 +8,12 @@ use aspen_backup::export::directory::{Exported, Prepared};
 use aspen_backup::rows::Reading;
 use aspen_client::printable;
 use aspen_model::{KeyRange, key_count};
-use clap::Args;
 
 use crate::arguments::mistakes::refuse_star;
 use crate::arguments::source::StateArgs;
 use crate::arguments::{bytes, home_path};
+use crate::commands::prelude::*;
 use crate::commands::reading::open;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
 
 const HELP: &str = r#"Keys with a lease are left out. With --dir, a file's path is its key without the prefix, and its bytes are the value. A key
 that cannot be such a file, or a link in the directory, stops the export before it writes anything. .git is left alone.
@@ -59,7 +56,7 @@ impl Run for ExportArgs {
     fn row(&self) -> Row {
         let contact = Contact::unless_offline(self.state.offline.backup.is_some());
         let output = if self.dir.is_some() { Output::Data } else { Output::Secret };
-        Row::new(contact, Effect::Ordinary, output, OnClosedPipe::Stop, Writing::Once)
+        Row::new(contact, Effect::Ordinary, output, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

@@ -1,4 +1,5 @@
-//! `aspen import`. [`aspen_backup::import`] copies a running etcd, and the module [`files`] applies an export.
+//! `aspen import`. [`aspen_backup::import`] copies a running etcd, and the module [`files`] applies an
+//! export.
 mod files;
 
 use std::cell::RefCell;
@@ -10,15 +11,12 @@ use aspen_backup::restore::Users;
 use aspen_backup::undo::PlanId;
 use aspen_client::environment::tls_files;
 use aspen_client::{Address, secret_file};
-use clap::Args;
 
 use crate::arguments::mistakes::refuse_star;
 use crate::arguments::selection::users_choice;
 use crate::arguments::{Globals, home_path};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::Target;
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
 use crate::terminal::signals::Interrupts;
 use crate::words::quoted;
 
@@ -137,7 +135,7 @@ fn source_address(text: &str) -> Result<Address, String> {
 impl Run for ImportArgs {
     fn row(&self) -> Row {
         let effect = Effect::destroys_unless(self.dry_run);
-        Row::new(Contact::LogsIn, effect, Output::Data, OnClosedPipe::Continue, Writing::InSteps)
+        Row::new(Contact::LogsIn, effect, Output::Data, Writing::InSteps)
     }
 
     fn adapt(&mut self, globals: &mut Globals) {

@@ -1,5 +1,6 @@
-//! `aspen restore`. Without other flags, [`aspen_backup::restore`] replaces all keys and leases of the cluster.
-//! With `--prefix`, `--key` or `--match`, the module [`selected`] restores only the matching keys instead.
+//! `aspen restore`. Without other flags, [`aspen_backup::restore`] replaces all keys and leases of the
+//! cluster. With `--prefix`, `--key` or `--match`, the module [`selected`] restores only the matching keys
+//! instead.
 mod selected;
 mod to_file;
 
@@ -15,15 +16,14 @@ use aspen_client::KvClient;
 use aspen_model::{KeyRange, RestoreStep, key_count};
 use aspen_store::copies::backup::BackupHeader;
 use aspen_store::copies::etcd_snapshot::Checksum;
-use clap::{ArgGroup, Args, value_parser};
+use clap::{ArgGroup, value_parser};
 
 use crate::arguments::mistakes::refuse_star;
 use crate::arguments::selection::{SelectorArgs, users_choice};
 use crate::arguments::source::SourceArgs;
 use crate::arguments::{duration, home_path};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing, changes};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::changes;
+use crate::commands::prelude::*;
 use crate::terminal::signals::Interrupts;
 
 const HELP: &str = "\
@@ -149,13 +149,7 @@ impl Run for RestoreArgs {
     fn row(&self) -> Row {
         let is_offline = self.output.is_some();
         let effect = Effect::destroys_unless(self.dry_run || is_offline);
-        Row::new(
-            Contact::unless_offline(is_offline),
-            effect,
-            Output::Data,
-            OnClosedPipe::Continue,
-            Writing::InSteps,
-        )
+        Row::new(Contact::unless_offline(is_offline), effect, Output::Data, Writing::InSteps)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {
@@ -218,13 +212,11 @@ async fn preview(
 async fn abort(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
     let reply = client.admin().restore_step(&RestoreStep::abort(None)).await?.write;
     let was_in_progress = !reply.replayed;
-    if terminal.is_json() {
-        terminal.json(&serde_json::json!({ "aborted": was_in_progress, "revision": reply.revision }))?;
-    } else if was_in_progress {
-        terminal.line("aborted the restore and discarded its upload; the cluster's keys are unchanged")?;
-    } else {
-        terminal.line("no restore is in progress")?;
-    }
+    let text = match was_in_progress {
+        true => "aborted the restore and discarded its upload; the cluster's keys are unchanged",
+        false => "no restore is in progress",
+    };
+    terminal.result(&serde_json::json!({ "aborted": was_in_progress, "revision": reply.revision }), text)?;
     Ok(Exit::Done)
 }
 
@@ -235,16 +227,14 @@ fn print(
 ) -> Result<(), Failure> {
     let BackupHeader { keys, revision, .. } = *header;
     let now = reply.write.revision;
-    if terminal.is_json() {
-        let mut done =
-            serde_json::json!({ "file": path, "keys": keys, "backup_revision": revision, "revision": now });
-        if let Some(report) = &reply.report {
-            done["report"] = serde_json::json!(report);
-        }
-        return terminal.json(&done);
+    let mut done =
+        serde_json::json!({ "file": path, "keys": keys, "backup_revision": revision, "revision": now });
+    if let Some(report) = &reply.report {
+        done["report"] = serde_json::json!(report);
     }
-    terminal.line(&format!(
-        "restored {} of revision {revision}; the cluster is now at revision {now}",
-        key_count(keys)
-    ))
+    let keys = key_count(keys);
+    terminal.result(
+        &done,
+        &format!("restored {keys} of revision {revision}; the cluster is now at revision {now}"),
+    )
 }

@@ -2,13 +2,11 @@
 
 use aspen_client::{Address, ClientError, KvClient, Unreached};
 use aspen_model::ClusterStatus;
-use clap::Args;
 
 use crate::commands::overview::{exit_for_state, print_members_below, print_state, print_summary};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Suggested, Writing};
-use crate::failure::{Exit, Failure, Unanswered};
+use crate::commands::prelude::*;
+use crate::failure::Unanswered;
 use crate::host;
-use crate::terminal::Terminal;
 
 /// Bootstrap a new cluster with the node at --addr as its only member; exits with 3 if it is not serving
 /// yet
@@ -21,14 +19,8 @@ pub(crate) struct InitArgs {
 
 impl Run for InitArgs {
     fn row(&self) -> Row {
-        Row::new(
-            Contact::Anonymous,
-            Effect::Administers,
-            Output::Report,
-            OnClosedPipe::Continue,
-            Writing::Once,
-        )
-        .suggested(Suggested::ForOneNode)
+        Row::new(Contact::Anonymous, Effect::Administers, Output::Report, Writing::Once)
+            .suggested(Suggested::ForOneNode)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
@@ -56,8 +48,8 @@ impl Run for InitArgs {
         }
         let status = client.admin().init().await.map_err(explain)?;
         if let (Some(known), Some(cluster_id)) = (known, status.cluster_id) {
-            // Remember the new cluster's ID for this address, in place of any earlier ID. Ignore an error: saving
-            // the ID fails if the home directory is not writable, which is harmless.
+            // Remember the new cluster's ID for this address, in place of any earlier ID. Ignore an error:
+            // saving the ID fails if the home directory is not writable, which is harmless.
             known.note(address, cluster_id).ok();
         }
         if terminal.is_json() {

@@ -8,9 +8,7 @@ use clap::Subcommand;
 
 use super::member_ref::{self, MemberRef};
 use crate::commands::overview::{listed_role, print_members};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Suggested, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// List, add, promote, demote, remove and replace members, and transfer leadership
 #[derive(Debug, Subcommand)]
@@ -78,8 +76,7 @@ impl Run for MemberCommand {
             Self::AddLearner { .. } => (Effect::Administers, Suggested::ForElsewhere),
             Self::Remove { .. } | Self::Replace { .. } => (Effect::Destroys, Suggested::ForElsewhere),
         };
-        Row::new(Contact::LogsIn, effect, Output::Report, OnClosedPipe::Continue, Writing::Once)
-            .suggested(suggested)
+        Row::new(Contact::LogsIn, effect, Output::Report, Writing::Once).suggested(suggested)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
@@ -163,15 +160,13 @@ async fn transfer_leader(
     to: Option<NodeId>,
 ) -> Result<Exit, Failure> {
     let leader = client.admin().transfer_leader(to).await?;
-    if terminal.is_json() {
-        terminal.json(&serde_json::json!({ "leader": leader }))?;
-    } else {
-        terminal.line(&format!("node {leader} is the leader"))?;
-        if let Some(preferred) = preferred_to(client, leader).await {
-            terminal.note(&format!(
-                "node {preferred} has a higher leader_priority, so the leadership will move there. To keep it on node {leader}, change the priorities and reload the settings"
-            ));
-        }
+    terminal.result(&serde_json::json!({ "leader": leader }), &format!("node {leader} is the leader"))?;
+    if !terminal.is_json()
+        && let Some(preferred) = preferred_to(client, leader).await
+    {
+        terminal.note(&format!(
+            "node {preferred} has a higher leader_priority, so the leadership will move there. To keep it on node {leader}, change the priorities and reload the settings"
+        ));
     }
     Ok(Exit::Done)
 }

@@ -11,9 +11,8 @@ use clap::Subcommand;
 
 use super::member_ref::{self, MemberRef};
 use crate::commands::overview::{disk_line, path_cell, role_in};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, colour};
+use crate::commands::prelude::*;
+use crate::terminal::colour;
 
 /// Inspect and maintain a single node, through any member
 #[derive(Debug, Subcommand)]
@@ -71,7 +70,7 @@ impl Run for NodeCommand {
             | Self::Elect { .. }
             | Self::LogFilter { .. } => (Effect::Administers, Writing::Uncounted),
         };
-        Row::new(Contact::LogsIn, effect, Output::Report, OnClosedPipe::Continue, writing)
+        Row::new(Contact::LogsIn, effect, Output::Report, writing)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
@@ -80,11 +79,7 @@ impl Run for NodeCommand {
             Self::Show { id } => {
                 let id = member_ref::id(client, id).await?;
                 let report = client.admin().inspect_node(id).await?;
-                if terminal.is_json() {
-                    terminal.json(&report)?;
-                } else {
-                    print_report(terminal, id, &report)?;
-                }
+                terminal.json_or(&report, |terminal| print_report(terminal, id, &report))?;
             }
             Self::Snapshot { id } => {
                 let id = member_ref::id(client, id).await?;

@@ -5,9 +5,8 @@ use aspen_model::NodeId;
 use aspen_model::json::KnownPeer;
 use clap::Subcommand;
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{NONE, Terminal};
+use crate::commands::prelude::*;
+use crate::terminal::NONE;
 
 /// List or remove the peers of the node at --addr, or give it their new addresses
 #[derive(Debug, Subcommand)]
@@ -36,7 +35,7 @@ impl Run for PeerCommand {
             Self::Add { .. } => Effect::Administers,
             Self::Remove { .. } => Effect::Destroys,
         };
-        Row::new(Contact::LogsIn, effect, Output::Report, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, effect, Output::Report, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -6,12 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use aspen_client::KvClient;
 use aspen_model::duration::human;
 use aspen_model::{OutstandingTicket, TicketId, limits};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use crate::arguments::duration::ticket_ttl_s;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Suggested, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// Create, list and revoke join tickets; without a subcommand, print the node ticket (public key and
 /// addresses) of the node at --addr
@@ -47,20 +45,16 @@ enum TicketCommand {
 
 impl Run for TicketArgs {
     fn row(&self) -> Row {
-        let row = |effect, output, on_closed_pipe| {
-            Row::new(Contact::LogsIn, effect, output, on_closed_pipe, Writing::Once)
-        };
-        match self.command {
+        let (effect, output, suggested) = match self.command {
             // Advice means the ticket of a new node, so the command is run there.
-            None => row(Effect::Administers, Output::Report, OnClosedPipe::Continue)
-                .suggested(Suggested::AsWritten),
-            Some(TicketCommand::New { .. }) => row(Effect::Administers, Output::Secret, OnClosedPipe::Fail)
-                .suggested(Suggested::ForElsewhere),
-            Some(TicketCommand::List) => row(Effect::Ordinary, Output::Report, OnClosedPipe::Continue),
-            Some(TicketCommand::Revoke { .. }) => {
-                row(Effect::Administers, Output::Report, OnClosedPipe::Continue)
+            None => (Effect::Administers, Output::Report, Suggested::AsWritten),
+            Some(TicketCommand::New { .. }) => {
+                (Effect::Administers, Output::NewSecret, Suggested::ForElsewhere)
             }
-        }
+            Some(TicketCommand::List) => (Effect::Ordinary, Output::Report, Suggested::WithFlags),
+            Some(TicketCommand::Revoke { .. }) => (Effect::Administers, Output::Report, Suggested::WithFlags),
+        };
+        Row::new(Contact::LogsIn, effect, output, Writing::Once).suggested(suggested)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -1,10 +1,8 @@
 //! `aspen upgrade finalize`, which raises the cluster version.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// Finish an upgrade of the cluster
 #[derive(Debug, Args)]
@@ -24,7 +22,7 @@ enum UpgradeCommand {
 impl Run for UpgradeArgs {
     fn row(&self) -> Row {
         let UpgradeCommand::Finalize = self.command;
-        Row::new(Contact::LogsIn, Effect::Administers, Output::Report, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Administers, Output::Report, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

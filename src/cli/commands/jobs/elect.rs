@@ -3,15 +3,12 @@
 
 use std::ffi::OsString;
 
-use clap::Args;
-
 use super::claim::{Claim, lost, refuse_empty_name, release};
 use crate::arguments::bytes;
 use crate::arguments::duration::lock_ttl_s;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
+use crate::commands::prelude::*;
+use crate::terminal::readable;
 use crate::terminal::signals::Signals;
-use crate::terminal::{Terminal, readable};
 
 /// Campaign in an election, print the leader key once elected, and stay leader until interrupted
 #[derive(Debug, Args)]
@@ -28,7 +25,7 @@ pub(crate) struct ElectArgs {
 
 impl Run for ElectArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Fail, Writing::Incidental)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::NewId, Writing::Incidental)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

@@ -12,10 +12,9 @@ use futures::{StreamExt, stream};
 
 use crate::arguments::duration::lease_ttl_s;
 use crate::arguments::lease_id::{explain_id, hexadecimal};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
+use crate::commands::prelude::*;
 use crate::outage::Outage;
-use crate::terminal::{Encoded, Leased, Terminal, cell, readable};
+use crate::terminal::{Encoded, Leased, cell, readable};
 
 /// The leases in one table. It takes a fraction of a second to read them.
 const PAGE_MAX_COUNT: usize = 1_000;
@@ -62,13 +61,13 @@ pub(crate) enum LeaseCommand {
 
 impl Run for LeaseCommand {
     fn row(&self) -> Row {
-        let (effect, on_closed_pipe, writing) = match self {
-            Self::Grant { .. } => (Effect::Ordinary, OnClosedPipe::Fail, Writing::Uncounted),
-            Self::KeepAlive { .. } => (Effect::Ordinary, OnClosedPipe::Stop, Writing::Once),
-            Self::Show { .. } | Self::List => (Effect::Ordinary, OnClosedPipe::Continue, Writing::Once),
-            Self::Revoke { .. } => (Effect::Destroys, OnClosedPipe::Continue, Writing::Once),
+        let (effect, output, writing) = match self {
+            Self::Grant { .. } => (Effect::Ordinary, Output::NewId, Writing::Uncounted),
+            Self::KeepAlive { .. } => (Effect::Ordinary, Output::Stream, Writing::Once),
+            Self::Show { .. } | Self::List => (Effect::Ordinary, Output::Data, Writing::Once),
+            Self::Revoke { .. } => (Effect::Destroys, Output::Data, Writing::Once),
         };
-        Row::new(Contact::LogsIn, effect, Output::Data, on_closed_pipe, writing)
+        Row::new(Contact::LogsIn, effect, output, writing)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient, LastStart, NotStarted};
-use clap::Args;
 use futures::{FutureExt, TryFutureExt};
 use rustix::process::Signal;
 use tokio::process::Command;
@@ -15,12 +14,11 @@ use tokio::time::{Instant, timeout};
 use super::claim::{Claim, lost, refuse_empty_name, release};
 use crate::arguments::duration::lock_ttl_s;
 use crate::arguments::{bytes, duration};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::parent::Parent;
-use crate::failure::{Exit, Failure};
 use crate::job::{self, Job, POLL_INTERVAL, STOP_TIMEOUT};
+use crate::terminal::readable;
 use crate::terminal::signals::{Caught, Signals};
-use crate::terminal::{Terminal, readable};
 
 /// The user's command is killed this long before the lock's lease can expire. The margin is needed because
 /// finding the command's processes takes a moment.
@@ -93,7 +91,7 @@ pub(crate) struct LockArgs {
 
 impl Run for LockArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Incidental)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Incidental)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {
@@ -119,8 +117,8 @@ impl Run for LockArgs {
         if let Err(error) = ended {
             terminal.note_with_names(&error.to_string());
         }
-        // After Ctrl-C, die by SIGINT instead of returning an exit code. A shell aborts its script only if the
-        // command has died by that signal, and would otherwise run the next command.
+        // After Ctrl-C, die by SIGINT instead of returning an exit code. A shell aborts its script only if
+        // the command has died by that signal, and would otherwise run the next command.
         Ok(ctrl_c.die()?)
     }
 }

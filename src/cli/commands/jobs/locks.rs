@@ -6,17 +6,15 @@ use aspen_backup::moment::time_of;
 use aspen_backup::rows::{At, Reading, Rows};
 use aspen_client::{LockQueue, QueueLengths};
 use aspen_model::KeyRange;
-use clap::Args;
 use serde_json::json;
 
 use super::claim::is_ordinary;
 use crate::arguments::bytes;
 use crate::arguments::mistakes::refuse_star;
 use crate::authors;
+use crate::commands::prelude::*;
 use crate::commands::reading::open_readable;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Encoded, Terminal, readable};
+use crate::terminal::{Encoded, readable};
 
 /// List the locks and elections with their holders
 #[derive(Debug, Args)]
@@ -29,7 +27,7 @@ pub(crate) struct LocksArgs {
 
 impl Run for LocksArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

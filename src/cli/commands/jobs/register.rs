@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::code;
-use clap::{ArgGroup, Args};
+use clap::ArgGroup;
 use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -24,10 +24,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::arguments::duration::lock_ttl_s;
 use crate::arguments::{bytes, duration};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
+use crate::commands::prelude::*;
 use crate::job::{self, Job, STOP_TIMEOUT};
-use crate::terminal::Terminal;
 use crate::terminal::signals::{Caught, Signals};
 
 /// The longest wait for the deletion of the key at a stop. It is enough for an election.
@@ -82,13 +80,7 @@ pub(crate) struct RegisterArgs {
 
 impl Run for RegisterArgs {
     fn row(&self) -> Row {
-        Row::new(
-            Contact::LogsInLater,
-            Effect::Ordinary,
-            Output::Data,
-            OnClosedPipe::Continue,
-            Writing::Incidental,
-        )
+        Row::new(Contact::LogsInLater, Effect::Ordinary, Output::Data, Writing::Incidental)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -6,14 +6,12 @@ use aspen_backup::rows::{Reading, Rows};
 use aspen_backup::selection::longer_names;
 use aspen_client::{Deleted, KvClient};
 use aspen_model::{KeyRange, RangeRequest, code, key_count};
-use clap::Args;
 
 use crate::arguments::mistakes::refuse_star;
 use crate::arguments::{bytes, mistakes};
+use crate::commands::prelude::*;
 use crate::commands::reading::no_such_key;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, readable};
+use crate::terminal::readable;
 
 /// Delete a key, all keys with a prefix, or every key
 #[derive(Debug, Args)]
@@ -39,7 +37,7 @@ pub(crate) struct DelArgs {
 impl Run for DelArgs {
     fn row(&self) -> Row {
         let effect = Effect::destroys_unless(self.dry_run);
-        Row::new(Contact::LogsIn, effect, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, effect, Output::Data, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {
@@ -49,7 +47,8 @@ impl Run for DelArgs {
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
         let client = &session.client;
         let range = match self.key.map(bytes) {
-            // Refuse an empty prefix. It probably comes from an unset shell variable, and would delete every key.
+            // Refuse an empty prefix. It probably comes from an unset shell variable, and would delete every
+            // key.
             Some(prefix) if self.prefix && prefix.is_empty() => {
                 return Err(Failure::usage(
                     "empty_prefix",

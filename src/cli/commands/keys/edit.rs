@@ -11,20 +11,18 @@ use std::path::{Path, PathBuf};
 use std::{env, io};
 
 use aspen_client::KvClient;
-use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{Compare, KeyValue, PutRequest, TxnRequest, limits};
-use clap::Args;
+use aspen_client::txn::{self, Txn};
+use aspen_model::{KeyValue, limits};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::bytes;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::password::SHELL_VARIABLE;
-use crate::failure::{Exit, Failure};
 use crate::job::cannot_run;
+use crate::terminal::readable;
 use crate::terminal::signals::Interrupts;
-use crate::terminal::{Terminal, readable};
 
 /// The file that the editor opens gets the key's file extension, such as `properties`, if that extension has
 /// at most this many bytes.
@@ -45,7 +43,7 @@ pub(crate) struct EditArgs {
 
 impl Run for EditArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::InSteps)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::InSteps)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
@@ -121,9 +119,8 @@ async fn edit(
             "store an empty value with `aspen put`, or delete the key with `aspen del`",
         ));
     }
-    let unchanged = Compare::new(&old.key, CompareResult::Equal, TargetUnion::ModRevision(old.mod_revision));
-    let put = PutRequest { lease: old.lease, ..PutRequest::new(&old.key, value) };
-    let txn = TxnRequest { compare: vec![unchanged], success: vec![put.into()], failure: Vec::new() };
+    let put = txn::put_with_lease(&old.key, value, old.lease.cast_unsigned());
+    let txn = Txn::new().when([txn::is_unchanged(&old.key, old.mod_revision)]).then([put]);
     let reply = Interrupts::new()?.during_write(client.txn(txn)).await??;
     if !reply.succeeded() {
         return Err(Failure::negative(

@@ -4,14 +4,12 @@ use std::ffi::OsString;
 
 use aspen_backup::rows::Reading;
 use aspen_model::KeyRange;
-use clap::Args;
 
 use crate::arguments::bytes;
 use crate::arguments::source::StateArgs;
+use crate::commands::prelude::*;
 use crate::commands::reading::{no_such_key, of_same_state, open};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, encoded_kv, readable};
+use crate::terminal::{encoded_kv, readable};
 use crate::words::Words;
 
 /// Print the value of one key; use range to list several
@@ -31,7 +29,7 @@ pub(crate) struct GetArgs {
 impl Run for GetArgs {
     fn row(&self) -> Row {
         let contact = Contact::unless_offline(self.state.offline.backup.is_some());
-        Row::new(contact, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(contact, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -6,18 +6,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_client::txn::{self, Txn};
 use aspen_model::json::{Encoding, WriteReplyForm};
-use aspen_model::{Compare, PutRequest, TxnRequest, limits};
-use clap::Args;
+use aspen_model::limits;
 
 use crate::arguments::duration::lock_ttl_s;
 use crate::arguments::lease_id::{explain_id, hexadecimal};
 use crate::arguments::{bytes, home_path};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::{Target, password};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Leased, Terminal, readable};
+use crate::terminal::{Leased, readable};
 
 /// Set the value of a key
 #[derive(Debug, Args)]
@@ -51,8 +49,7 @@ impl Run for PutArgs {
     fn row(&self) -> Row {
         let hint =
             self.value.as_ref().is_some_and(|value| value == "-").then_some("type the value, then Ctrl-D");
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
-            .with_shell_hint(hint)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once).with_shell_hint(hint)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {
@@ -100,16 +97,13 @@ impl Run for PutArgs {
                 value
             }
         };
-        let absent =
-            self.if_absent.then(|| Compare::new(&key, CompareResult::Equal, TargetUnion::Version(0)));
-        let compare = Vec::from_iter(absent);
+        let compare = Vec::from_iter(self.if_absent.then(|| txn::is_absent(&key)));
         let given = self.lease.unwrap_or(0);
         let (reply, granted) = if let Some(ttl_s) = self.ttl {
             let (reply, granted) = client.put_with_ttl_if(compare, &key, value, ttl_s).await?;
             (reply, Some(granted))
         } else {
-            let put = PutRequest { lease: given.cast_signed(), ..PutRequest::new(&key, value) };
-            let txn = TxnRequest { compare, success: vec![put.into()], failure: Vec::new() };
+            let txn = Txn::new().when(compare).then([txn::put_with_lease(&key, value, given)]);
             (client.txn(txn).await.map_err(|error| explain_id(error, given))?, None)
         };
         if !reply.succeeded() {
@@ -120,13 +114,10 @@ impl Run for PutArgs {
             ));
         }
         let lease = granted.map_or(given, |granted| granted.lease);
-        if terminal.is_json() {
-            terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
-        } else {
-            let expiry =
-                granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
-            terminal.line(&format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
-        }
+        let expiry = granted
+            .map_or_default(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
+        let json = Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease);
+        terminal.result(&json, &format!("set at revision {}{expiry}", reply.revision))?;
         Ok(Exit::Done)
     }
 }

@@ -7,15 +7,13 @@ use std::path::PathBuf;
 use aspen_backup::rows::Reading;
 use aspen_model::{KeyRange, KeyValue, Revision};
 use aspen_store::suggest::PLACEHOLDER;
-use clap::Args;
 
 use crate::arguments::bytes;
 use crate::arguments::mistakes::{needs_literal, refuse_star};
 use crate::arguments::source::StateArgs;
+use crate::commands::prelude::*;
 use crate::commands::reading::{at_state, of_same_state, open, open_readable};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, encoded_kv, readable};
+use crate::terminal::{encoded_kv, readable};
 use crate::words::{Words, quoted};
 
 /// List keys and their values in key order, all at one revision
@@ -47,7 +45,7 @@ pub(crate) struct RangeArgs {
 impl Run for RangeArgs {
     fn row(&self) -> Row {
         let contact = Contact::unless_offline(self.state.offline.backup.is_some());
-        Row::new(contact, Effect::Ordinary, Output::Data, OnClosedPipe::Stop, Writing::Once)
+        Row::new(contact, Effect::Ordinary, Output::Stream, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {
@@ -88,8 +86,8 @@ impl Run for RangeArgs {
         listing.end(terminal)?;
         terminal.flush()?;
         match rows.pop().await? {
-            // No command for the next page can be suggested, because the next key contains a zero byte, which no
-            // argument can hold.
+            // No command for the next page can be suggested, because the next key contains a zero byte, which
+            // no argument can hold.
             Some(next) if next.key.contains(&0) => {
                 terminal.note("there are more keys; raise --limit to list them");
             }

@@ -5,12 +5,10 @@ use std::path::{Path, PathBuf};
 use aspen_model::json::{Encoding, KeyValueForm, OpResultForm, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
 use aspen_model::{Reply, code, limits};
-use clap::Args;
 use serde::Serialize;
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Encoded, Leased, Terminal, readable};
+use crate::commands::prelude::*;
+use crate::terminal::{Encoded, Leased, readable};
 
 const HELP: &str = r#"The transaction is JSON: the "txn" object of POST /write, described in docs/http-api.md.
 
@@ -36,21 +34,13 @@ pub(crate) struct TxnArgs {
 impl Run for TxnArgs {
     fn row(&self) -> Row {
         let hint = (self.file == Path::new("-")).then_some("type the transaction as JSON, then Ctrl-D");
-        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, OnClosedPipe::Continue, Writing::Once)
-            .with_shell_hint(hint)
+        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, Writing::Once).with_shell_hint(hint)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
         let client = &session.client;
         let text = terminal.read_input(&self.file, limits::RequestLimits::CEILING.json_max_bytes())?;
-        let form: TxnForm = aspen_client::text::from_json(&text).map_err(|error| {
-        // Input that begins with a word is probably in the text format of `etcdctl txn`.
-let advice = match text.trim_ascii_start().first() {
-Some(b'a'..=b'z') => "write the transaction as JSON, not in the text format of etcdctl; `aspen txn --help` has an example",
-_ => "correct the JSON; `aspen txn --help` has an example",
-};
-Failure::usage(code::BAD_JSON, format!("invalid transaction: {error}"), advice)
-    })?;
+        let form = parse(&text)?;
         let encoding = if self.base64 { Encoding::Base64 } else { Encoding::Utf8 };
         let txn = form.into_txn(encoding)?;
         let reply = client.txn(txn).await?;
@@ -70,6 +60,17 @@ Failure::usage(code::BAD_JSON, format!("invalid transaction: {error}"), advice)
         })?;
         Ok(Exit::NotFound)
     }
+}
+
+fn parse(text: &[u8]) -> Result<TxnForm, Failure> {
+    // Input that begins with a word is probably in the text format of `etcdctl txn`.
+    let remedy = match text.trim_ascii_start().first() {
+        Some(b'a'..=b'z') => "write the transaction as JSON, not in the text format of etcdctl",
+        _ => "correct the JSON",
+    };
+    let advice = format!("{remedy}; `aspen txn --help` has an example");
+    let invalid = |error| Failure::usage(code::BAD_JSON, format!("invalid transaction: {error}"), &advice);
+    aspen_client::text::from_json(text).map_err(invalid)
 }
 
 /// The JSON output of `aspen txn`. It is a [`WriteReplyForm`] in which each leased key of a range result also

@@ -7,21 +7,19 @@ use std::time::Duration;
 use aspen_client::{Changes, ClientError, KvClient};
 use aspen_model::json::{ChangeForm, ChangesForm, Encoding, FormError, KeyValueForm};
 use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision, code};
-use clap::Args;
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
 use crate::arguments::bytes;
 use crate::arguments::mistakes::{refuse_prefix_as_key, refuse_star};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::parent::Parent;
-use crate::failure::{Exit, Failure};
 use crate::job::{self, Job, STOP_TIMEOUT};
 use crate::outage::Outage;
 use crate::terminal::colour::{BAD, GOOD};
 use crate::terminal::signals::Signals;
-use crate::terminal::{Encoded, Leased, Terminal, readable};
+use crate::terminal::{Encoded, Leased, readable};
 
 /// Largest key or value that is passed to the user's command in an environment variable. Linux limits a
 /// variable to 128 KiB, including its name.
@@ -121,7 +119,7 @@ pub(crate) struct WatchArgs {
 
 impl Run for WatchArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Stop, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Stream, Writing::Once)
             .with_shell_hint(Some("watching; press Ctrl-C to stop"))
     }
 
@@ -150,8 +148,8 @@ impl Run for WatchArgs {
             exit = async { if self.sync { watcher.sync_in_each_cluster(session).await } else { watcher.follow().await } } => return exit,
         };
         if let Some(job) = &mut watcher.job {
-            // Ignore a failure to signal a process here. It is reported below if that process is still running by
-            // then.
+            // Ignore a failure to signal a process here. It is reported below if that process is still
+            // running by then.
             job.forward(caught).await.ok();
             timeout(STOP_TIMEOUT, job.wait()).await.ok();
             if let Err(denied) = job.end_by(Instant::now() + STOP_TIMEOUT).await {

@@ -17,15 +17,12 @@ use aspen_client::AnyConnector;
 use aspen_model::limits;
 use aspen_transport::ticket::node::NodeTicket;
 use bytesize::ByteSize;
-use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::iroh::IrohTarget;
 use crate::arguments::{duration, home_path};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// Time between two updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -122,7 +119,7 @@ fn rate(text: &str) -> Result<f64, String> {
 
 impl Run for BenchArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Incidental)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Incidental)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

@@ -4,14 +4,13 @@
 use aspen_client::printable;
 use aspen_model::Role;
 use aspen_model::status::{Diagnosis, Finding, Loss, MemberCheck};
-use clap::Args;
 
 use super::stale_context;
+use crate::commands::Reach;
 use crate::commands::overview::{listed_role, path_cell, print_backups};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Reach, Row, Run, Session, Suggested, Writing};
-use crate::failure::{Exit, Failure};
+use crate::commands::prelude::*;
+use crate::terminal::NONE;
 use crate::terminal::colour::{BAD, GOOD};
-use crate::terminal::{NONE, Terminal};
 
 const HELP: &str = "\
 The queried node asks every member, and needs no leader. It also shows paths, round trips, clock offsets, fsync
@@ -29,14 +28,8 @@ pub(crate) struct DoctorArgs;
 
 impl Run for DoctorArgs {
     fn row(&self) -> Row {
-        Row::new(
-            Contact::LogsInIfAble,
-            Effect::Administers,
-            Output::Report,
-            OnClosedPipe::Continue,
-            Writing::Once,
-        )
-        .suggested(Suggested::AsView)
+        Row::new(Contact::LogsInIfAble, Effect::Administers, Output::Report, Writing::Once)
+            .suggested(Suggested::AsView)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {

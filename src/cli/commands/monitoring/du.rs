@@ -6,12 +6,10 @@ use aspen_client::ClientError;
 use aspen_model::code;
 use aspen_model::json::{DuForm, DuReplyForm, SizeForm};
 use bytesize::ByteSize;
-use clap::Args;
 
 use crate::arguments::mistakes::refuse_star;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, readable};
+use crate::commands::prelude::*;
+use crate::terminal::readable;
 
 /// Show what takes space: keys, bytes and history for each next path segment, and the largest keys with
 /// their history
@@ -27,7 +25,7 @@ pub(crate) struct DuArgs {
 
 impl Run for DuArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use aspen_backup::moment::time_of;
 use aspen_model::status::{MemberReport, MemberView, Overview};
 use aspen_model::{ClusterStatus, NodeId, NodeState, Severity};
-use clap::Args;
 
 use self::lost_members::LostMembers;
 use super::stale_context;
@@ -14,9 +13,8 @@ use crate::commands::overview::{
     disk_state, exit_for_state, path_cell, print_backups, print_members_below, print_state, print_summary,
     role_in, shown_role,
 };
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Suggested, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{NONE, Terminal};
+use crate::commands::prelude::*;
+use crate::terminal::NONE;
 
 /// Show the status of the cluster and its nodes; exits with 3 if the queried node is not serving
 #[derive(Debug, Args)]
@@ -24,14 +22,8 @@ pub(crate) struct StatusArgs;
 
 impl Run for StatusArgs {
     fn row(&self) -> Row {
-        Row::new(
-            Contact::LogsInIfAble,
-            Effect::Administers,
-            Output::Report,
-            OnClosedPipe::Continue,
-            Writing::Once,
-        )
-        .suggested(Suggested::AsView)
+        Row::new(Contact::LogsInIfAble, Effect::Administers, Output::Report, Writing::Once)
+            .suggested(Suggested::AsView)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
@@ -43,8 +35,8 @@ impl Run for StatusArgs {
         } else {
             let lost = LostMembers::of(overview);
             // If there is no leader and some members are unreachable, the warning about those members already
-            // explains why there is no leader. In that case, print only the summary of the node's state at the
-            // top, and move the rest below the table.
+            // explains why there is no leader. In that case, print only the summary of the node's state at
+            // the top, and move the rest below the table.
             let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
             let mut explanation = status.explanation.clone();
             let remarks = if is_explained { std::mem::take(&mut explanation.remarks) } else { Vec::new() };

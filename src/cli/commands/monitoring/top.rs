@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use aspen_model::json::{LoadForm, TopForm, TopReplyForm, TopRowForm};
 use bytesize::ByteSize;
-use clap::Args;
 
 use crate::arguments::duration;
 use crate::arguments::mistakes::refuse_star;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{NONE, Terminal, readable};
+use crate::commands::prelude::*;
+use crate::terminal::{NONE, readable};
 
 const RATES: [&str; 5] = ["REQUESTS/S", "ERRORS/S", "IN/S", "OUT/S", "WATCHES"];
 
@@ -40,7 +38,7 @@ pub(crate) struct TopArgs {
 
 impl Run for TopArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

@@ -12,17 +12,15 @@ use std::{env, io};
 
 use aspen_access::peer_uid::ensure_tcp_users_are_known;
 use aspen_client::{Address, ClientError, KvClient};
-use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::process::Command;
 
 use self::proxy::Proxy;
 use crate::arguments::Globals;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Reach, Row, Run, Session, Writing};
+use crate::commands::Reach;
+use crate::commands::prelude::*;
 use crate::connection::Target;
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
 use crate::terminal::signals::Interrupts;
 use crate::{host, system};
 
@@ -51,7 +49,7 @@ pub(crate) struct UiArgs {
 impl Run for UiArgs {
     fn row(&self) -> Row {
         let contact = if self.serve { Contact::LogsIn } else { Contact::Anonymous };
-        Row::new(contact, Effect::Ordinary, Output::Data, OnClosedPipe::Continue, Writing::Incidental)
+        Row::new(contact, Effect::Ordinary, Output::Data, Writing::Incidental)
     }
 
     fn adapt(&mut self, globals: &mut Globals) {
@@ -107,9 +105,7 @@ async fn serve(
     })?;
     let mut interrupts = Interrupts::new()?;
     show(terminal, &proxy.url(), args).await?;
-    if !terminal.is_json() {
-        terminal.note("serving the console to this Unix user only; press Ctrl-C to stop");
-    }
+    terminal.remark("serving the console to this Unix user only; press Ctrl-C to stop");
     tokio::select! {
         () = proxy.serve(listener) => {}
         () = interrupts.next() => {}

@@ -1,7 +1,7 @@
 //! `aspen wait-ready`: polls a node until it is ready.
 //!
-//! A node under systemd answers on its [readiness socket](crate::connection::readiness). Other nodes, and nodes
-//! whose address the user gives, are polled at `/readyz`.
+//! A node under systemd answers on its [readiness socket](crate::connection::readiness). Other nodes, and
+//! nodes whose address the user gives, are polled at `/readyz`.
 
 use std::io;
 use std::io::IsTerminal;
@@ -12,20 +12,18 @@ use aspen_client::environment::context::NONE;
 use aspen_client::tls::Connector;
 use aspen_client::{Address, AnyConnector, KvClient};
 use bytes::Bytes;
-use clap::Args;
 use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use tokio::time::{sleep, timeout};
 
 use crate::arguments::{Globals, duration, home_path};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
+use crate::commands::prelude::*;
 use crate::connection::local_node::LocalNode;
 use crate::connection::parent::Parent;
 use crate::connection::readiness::{UNIT_SOCKET, read_reason};
-use crate::failure::{Exit, Failure, Unanswered};
+use crate::failure::Unanswered;
 use crate::host;
-use crate::terminal::Terminal;
 
 /// Default time that `aspen wait-ready` waits for the node. It equals the time that a new node is allowed for
 /// joining its cluster.
@@ -57,7 +55,7 @@ pub(crate) struct WaitReadyArgs {
 impl Run for WaitReadyArgs {
     fn row(&self) -> Row {
         let effect = if self.socket.is_some() { Effect::Ordinary } else { Effect::Administers };
-        Row::new(Contact::Anonymous, effect, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::Anonymous, effect, Output::Data, Writing::Once)
     }
 
     /// Keeps the current context from diverting the command on a machine that has a node. A shell's context
@@ -124,11 +122,11 @@ impl Run for WaitReadyArgs {
                 .caused_by(Unanswered));
         }
         if target.cluster_id.is_some() {
-            // Send one request through `client`, so that it saves the `--cluster-id` value for later commands.
-            // The client saves an ID only after that cluster has answered one of its requests.
+            // Send one request through `client`, so that it saves the `--cluster-id` value for later
+            // commands. The client saves an ID only after that cluster has answered one of its requests.
             client.health().await.ok();
         }
-        terminal.line(if terminal.is_json() { r#"{"ready":true}"# } else { "the node is ready" })?;
+        terminal.result(&serde_json::json!({ "ready": true }), "the node is ready")?;
         Ok(Exit::Done)
     }
 }

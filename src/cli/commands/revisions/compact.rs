@@ -2,12 +2,9 @@
 
 use aspen_model::json::{Encoding, WriteReplyForm};
 use aspen_model::{Revision, signed};
-use clap::Args;
 use serde::Serialize;
 
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// Compact the history: discard all revisions before the given one
 #[derive(Debug, Args)]
@@ -26,18 +23,15 @@ struct Compacted {
 
 impl Run for CompactArgs {
     fn row(&self) -> Row {
-        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, OnClosedPipe::Continue, Writing::Once)
+        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, Writing::Once)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
         let revision = self.revision;
         let reply = session.client.compact(Revision::from(signed(revision))).await?;
-        if terminal.is_json() {
-            let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
-            terminal.json(&Compacted { reply, compacted_revision: revision })?;
-        } else {
-            terminal.line(&format!("compacted the history before revision {revision}"))?;
-        }
+        let compacted =
+            Compacted { reply: WriteReplyForm::new(&reply, Encoding::Utf8)?, compacted_revision: revision };
+        terminal.result(&compacted, &format!("compacted the history before revision {revision}"))?;
         Ok(Exit::Done)
     }
 }

@@ -18,17 +18,15 @@ use aspen_backup::stored::Stored;
 use aspen_backup::{Error, past};
 use aspen_client::{ClientError, KvClient};
 use aspen_model::{KeyRange, Revision, code};
-use clap::Args;
 
 use self::listing::Listing;
 use crate::arguments::bytes;
 use crate::arguments::mistakes::{refuse_prefix_as_key, refuse_star};
 use crate::arguments::source::OfflineArgs;
 use crate::authors::Origin;
+use crate::commands::Reach;
 use crate::commands::changes::undo_command;
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Reach, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::Terminal;
+use crate::commands::prelude::*;
 
 /// List the past changes of a key or a prefix with their times, the oldest first
 #[derive(Debug, Args)]
@@ -88,7 +86,7 @@ pub(crate) struct HistoryArgs {
 impl Run for HistoryArgs {
     fn row(&self) -> Row {
         let contact = Contact::unless_offline(self.offline.backup.is_some());
-        Row::new(contact, Effect::Ordinary, Output::Data, OnClosedPipe::Stop, Writing::Once)
+        Row::new(contact, Effect::Ordinary, Output::Stream, Writing::Once)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

@@ -20,7 +20,6 @@ use aspen_backup::undo::{
 use aspen_client::{ClientError, KvClient};
 use aspen_model::{KeyRange, Revision, code, key_count};
 use bytes::Bytes;
-use clap::Args;
 
 use crate::arguments::mistakes::refuse_star;
 use crate::arguments::selection::SelectorArgs;
@@ -29,9 +28,8 @@ use crate::arguments::{duration, home_path};
 use crate::authors;
 use crate::authors::Origin;
 use crate::commands::changes::{carry_out, describe, to_json};
-use crate::commands::{Contact, Effect, OnClosedPipe, Output, Row, Run, Session, Writing};
-use crate::failure::{Exit, Failure};
-use crate::terminal::{Terminal, readable};
+use crate::commands::prelude::*;
+use crate::terminal::readable;
 
 const HISTORY_GONE_ADVICE: &str = "pass a chain of this cluster with --backup DIRECTORY, or bring the keys back from a backup with `aspen restore FILE --prefix PREFIX`. No undo reaches across a full restore";
 
@@ -123,7 +121,7 @@ pub(crate) struct UndoArgs {
 impl Run for UndoArgs {
     fn row(&self) -> Row {
         let effect = Effect::destroys_unless(self.dry_run);
-        Row::new(Contact::LogsIn, effect, Output::Data, OnClosedPipe::Continue, Writing::InSteps)
+        Row::new(Contact::LogsIn, effect, Output::Data, Writing::InSteps)
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {

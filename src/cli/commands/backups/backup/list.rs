@@ -3,9 +3,9 @@
 
 use aspen_backup::chain::{self, Chain, Hole};
 use aspen_backup::destination::Destination;
+use aspen_backup::moment::time_of;
 use aspen_backup::retention::{self, Name};
 use bytesize::ByteSize;
-use chrono::{DateTime, SecondsFormat};
 use serde_json::json;
 
 use super::{BackupArgs, holes};
@@ -64,13 +64,9 @@ fn chain_to_json(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value
 /// Returns the table row for a backup chain. The chain's start time is rounded up and its end time down, so
 /// that both printed times are valid values of `--at`.
 fn chain_row(chain: &Chain, path: String) -> Vec<String> {
-    let time = |second: u64| {
-        let time = DateTime::from_timestamp(second.cast_signed(), 0).unwrap_or_default();
-        time.to_rfc3339_opts(SecondsFormat::Secs, true)
-    };
     let last = chain.last_restorable();
     let (from, to) =
-        (time(chain.id.base.time_ms.div_ceil(1_000)), time(last.unwrap_or_default().time_ms / 1_000));
+        (time_of(chain.id.base.time_ms.next_multiple_of(1_000)), time_of(last.unwrap_or_default().time_ms));
     let to = match last {
         None if chain.base.is_some() => "truncated full backup".to_owned(),
         None => "no full backup".to_owned(),
