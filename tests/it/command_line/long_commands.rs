@@ -219,6 +219,18 @@ fn a_standby_names_a_plain_key_and_queues_again_after_an_outage() {
 }
 
 #[test]
+fn a_standby_whose_key_was_deleted_queues_again() {
+    let (_dir, node) = serving_node();
+    node.put("job/plain", "");
+    let standby = Running::start(&node, &["lock", "job", "--ttl", "600", "--", "echo", "working"]);
+    wait_until("the standby is queued", || {
+        node.aspen("range --prefix job/ --keys-only").lines().count() == 2
+    });
+    node.aspen("del --prefix job/");
+    standby.await_text("working");
+}
+
+#[test]
 fn a_watch_ends_the_children_of_its_command_and_dies_of_its_signal() {
     let (_dir, node) = serving_node();
     let script = r#"sh -c 'trap "" TERM; echo $$; exec sleep 300' & wait"#;

@@ -247,11 +247,12 @@ fn ctrl_c_makes_a_candidate_leave_the_queue_and_a_leader_resign() {
     assert_eq!(queue(), held, "bob has left the queue");
 
     let mut successor = machine.shell();
-    successor.press("elect job eve --ttl 600\r");
+    successor.press("\x1b[200~elect job eve --ttl 600\rput job/leader eve\x1b[201~\r");
     wait_until("eve is a candidate", || queue().lines().count() == 2);
     leader.leave_with(CTRL_C);
     successor.shows("job/");
-    successor.press(CTRL_C).shows(NEW_PROMPT);
+    successor.press(CTRL_C).shows("the remaining lines were not run");
+    successor.shows(NEW_PROMPT);
     assert_eq!(queue(), "", "both leaders have resigned");
     assert_eq!(machine.says(&["lease", "list"]), "");
 }

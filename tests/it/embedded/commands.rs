@@ -77,6 +77,8 @@ fn advice_names_the_host_and_values_stay_as_they_are() {
     for words in ["get a", "get a --json", "range", "history a", "export --prefix a"] {
         site.run(words).assert(0, value);
     }
+    Ran::of(site.command("get").arg(value)).assert(1, &format!("there is no key {value}\n"));
+    Ran::of(site.command("--json get").arg(value)).assert(1, &format!(r#""there is no key {value}""#));
     assert_eq!(Ran::of(site.command("lock job -- sh -c").arg("exit 7")).code, 7);
 }
 

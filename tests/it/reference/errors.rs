@@ -1,5 +1,5 @@
 //! The page of error codes. Its template describes them; the codes and their HTTP statuses are read from the
-//! `match` arms that assign them to the variants of the error enums.
+//! `match` arms that assign them to the variants of the error enums, and from the calls that build a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,10 @@ const TEMPLATE: &str = include_str!("errors.md");
 
 /// The methods that give an error its code.
 const CODE_METHODS: [&str; 3] = ["fn code(&self)", "fn body(&self)", "fn code_and_action(&self)"];
+
+/// The functions that build a failure where it happens. Their first argument is its code.
+const CONSTRUCTORS: [&str; 5] =
+    ["::negative(", "::usage(", "::unavailable(", "::refused(", "::unknown_outcome("];
 
 /// The code of a fixed reply that is sent before a request is parsed, and its status.
 const FIXED_REPLY: (&str, u16) = ("tls_required", 400);
@@ -36,14 +40,25 @@ fn arms(file: &'static File, marker: &str) -> Vec<Arm> {
         for pair in pieces.windows(2) {
             let paths = pair[0].split(|c| !is_word(c) && c != ':').filter(|word| word.contains("::"));
             let variants = paths.map(|path| path.replace("Self::", &format!("{own_type}::")));
-            let value = pair[1].trim_start_matches([' ', '\n', '{', '(']);
             arms.push(Arm {
                 variants: variants.filter(|variant| variant.contains("Error::")).collect(),
-                value: value.split(|c| !is_word(c) && c != ':' && c != '"').next().unwrap(),
+                value: first_word(pair[1]),
             });
         }
     }
     arms
+}
+
+fn first_word(expression: &str) -> &str {
+    let mut words =
+        expression.trim_start_matches([' ', '\n', '{', '(']).split(|c| !is_word(c) && c != ':' && c != '"');
+    words.next().unwrap()
+}
+
+/// The calls in a file that build a failure, each as an arm without variants.
+fn constructions(file: &'static File) -> impl Iterator<Item = Arm> {
+    let arguments = CONSTRUCTORS.iter().flat_map(|call| file.text.split(call).skip(1));
+    arguments.map(|arguments| Arm { variants: Vec::new(), value: first_word(arguments) })
 }
 
 /// The value of a name such as `code::NO_QUORUM`.
@@ -66,7 +81,7 @@ fn code_of(arm: &Arm) -> Option<String> {
 fn codes(crates: &[&str]) -> BTreeMap<String, Vec<String>> {
     let mut codes: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for file in FILES.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name))) {
-        for arm in CODE_METHODS.iter().flat_map(|method| arms(file, method)) {
+        for arm in CODE_METHODS.iter().flat_map(|method| arms(file, method)).chain(constructions(file)) {
             if let Some(code) = code_of(&arm) {
                 codes.entry(code).or_default().extend(arm.variants);
             }
