@@ -72,7 +72,7 @@ generate: reference messages
 messages:
     @scripts/check/messages.py --write
 
-# Rewrite the generated pages in docs/reference.
+# Rewrite the generated pages in docs/reference, and the snapshots of what `aspen` prints.
 reference:
     ASPEN_WRITE_REFERENCE=1 cargo test --test it reference
 
