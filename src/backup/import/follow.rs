@@ -211,8 +211,7 @@ impl<'c> Follower<'c> {
     /// Writes `events` to the destination cluster, after granting there the leases that they need. Tries
     /// again if one of those leases has expired there meanwhile.
     async fn write(&mut self, events: Vec<Event>) -> Result<(), Error> {
-        let leases = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.lease.cast_unsigned());
-        let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
+        let leases: BTreeSet<u64> = events.iter().filter_map(|event| event.kv.as_ref()?.lease_id()).collect();
         let mut unwritten = &events[..];
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let missing: Vec<u64> = leases.iter().copied().filter(|lease| !self.leases.has(*lease)).collect();

@@ -6,10 +6,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use aspen_client::KvClient;
+use aspen_client::txn::{self, Txn};
 use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::{
-    Compare, DeleteRangeRequest, Event, EventType, KeyRange, KeyValue, PutRequest, RequestOp, TxnRequest,
-};
+use aspen_model::{Compare, Event, EventType, KeyValue, RequestOp};
 use bytes::Bytes;
 
 use super::changed_in_both;
@@ -41,9 +40,8 @@ impl Writer {
     pub(super) async fn write(&mut self, client: &KvClient, events: &mut &[Event]) -> Result<(), Error> {
         while !events.is_empty() {
             let (first, rest) = events.split_at(count_for_one_write(events));
-            let success = first.iter().map(operation).collect();
-            let compare = first.iter().map(|event| self.unchanged_by_others(&kv(event).key)).collect();
-            let reply = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
+            let guards = first.iter().map(|event| self.unchanged_by_others(&kv(event).key));
+            let reply = client.txn(Txn::new().when(guards).then(first.iter().map(operation))).await?;
             if !reply.succeeded() {
                 return Err(changed_in_both());
             }
@@ -89,10 +87,10 @@ fn count_for_one_write(events: &[Event]) -> usize {
 }
 
 fn operation(event: &Event) -> RequestOp {
-    let KeyValue { key, value, lease, .. } = kv(event).clone();
+    let KeyValue { key, value, lease, .. } = kv(event);
     match event.r#type() {
-        EventType::Put => PutRequest { lease, ..PutRequest::owned(key, value) }.into(),
-        EventType::Delete => DeleteRangeRequest::from(KeyRange::owned_key(key)).into(),
+        EventType::Put => txn::put_with_lease(key, value, lease.cast_unsigned()),
+        EventType::Delete => txn::delete(key),
     }
 }
 

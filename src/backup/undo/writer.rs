@@ -7,14 +7,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use aspen_client::txn::{self, Txn};
 use aspen_client::{ClientError, KvClient};
-use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::limits::RequestLimits;
 use aspen_model::response_op::Response;
-use aspen_model::{
-    Compare, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, ResponseOp,
-    TxnRequest, code,
-};
+use aspen_model::{KeyValue, RangeRequest, RequestOp, ResponseOp, code};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 
@@ -114,8 +111,8 @@ impl<'a> Writer<'a> {
 
     /// Sends one transaction, and returns the changes that must be sent again.
     async fn send(&mut self, batch: Vec<Change>) -> Result<Vec<Change>, Error> {
-        let (compare, success) = batch.iter().map(|change| (guard(change), operation(change))).unzip();
-        match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
+        let guards = batch.iter().map(|change| txn::is_unchanged(&change.key, change.seen_revision));
+        match self.client.txn(Txn::new().when(guards).then(batch.iter().map(operation))).await {
             Ok(reply) if reply.succeeded() => {
                 self.plan.tally.count_write(reply.revision.into());
                 batch.iter().try_for_each(|change| self.settle(change, change.action))?;
@@ -146,8 +143,7 @@ impl<'a> Writer<'a> {
     async fn find_changed(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         let read =
             |change: &Change| RangeRequest { keys_only: true, ..RangeRequest::get(&change.key) }.into();
-        let reads = TxnRequest { success: batch.iter().map(read).collect(), ..TxnRequest::default() };
-        let reply = self.client.txn(reads).await?;
+        let reply = self.client.txn(Txn::new().then(batch.iter().map(read))).await?;
         let has_changed = |(change, op): (&Change, &ResponseOp)| {
             let Some(Response::ResponseRange(range)) = &op.response else { return false };
             range.kvs.first().map_or(0, |kv| kv.mod_revision) != change.seen_revision
@@ -220,29 +216,13 @@ impl<'a> Writer<'a> {
 /// Whether the cluster refuses this key and value as too large. Sends the put in a transaction whose
 /// condition is always false, so nothing is written.
 pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }: KeyValue) -> bool {
-    let change = Change {
-        action: Action::Create,
-        key,
-        value: Some(value),
-        current_value: None,
-        lease: 0,
-        later: None,
-        restored: None,
-        seen_revision: i64::MAX,
-    };
-    let probe =
-        TxnRequest { compare: vec![guard(&change)], success: vec![operation(&change)], failure: Vec::new() };
+    let probe = Txn::new().when([txn::is_unchanged(&key, i64::MAX)]).then([txn::put(&key, value)]);
     client.txn(probe).await.is_err_and(|error| SIZE_CODES.contains(&error.code()))
 }
 
-fn guard(change: &Change) -> Compare {
-    Compare::owned(change.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(change.seen_revision))
-}
-
 fn operation(change: &Change) -> RequestOp {
-    let key = change.key.clone();
-    match change.value.clone() {
-        None => DeleteRangeRequest::from(KeyRange::owned_key(key)).into(),
-        Some(value) => PutRequest { lease: change.lease, ..PutRequest::owned(key, value) }.into(),
+    match &change.value {
+        None => txn::delete(&change.key),
+        Some(value) => txn::put_with_lease(&change.key, value, change.lease.cast_unsigned()),
     }
 }
