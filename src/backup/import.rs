@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 use aspen_client::KvClient;
 use aspen_model::{BackupCatalog, BackupLease, ClusterId, RestoreId, RestoreStep, Revision, code, key_count};
-use aspen_store::copies::backup::{BackupRow, ChunkSteps};
+use aspen_store::copies::backup::ChunkSteps;
 
 pub use self::follow::Follower;
 use self::leases::{Leases, TTL_MIN_S};
@@ -42,6 +42,7 @@ use self::users::SourceUsers;
 use crate::Error;
 use crate::restore::catalog::{self, Support};
 use crate::restore::{Users, is_open, upload};
+use crate::rows::backup_row;
 
 const PLAIN: &str = "warning: revisions, versions and the order of locks and elections change, and users, roles and leases without keys are not copied. Restart every program that uses the keys";
 
@@ -210,15 +211,7 @@ async fn stage(
                 // after `revision`. Look up its time to live, and use the minimum if the lease has ended.
                 ttls_s.insert(lease, source.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
-            let row = BackupRow {
-                key: &kv.key,
-                create_revision: kv.create_revision.into(),
-                mod_revision: kv.mod_revision.into(),
-                version: kv.version.cast_unsigned(),
-                lease,
-                lease_ttl_s: ttls_s.get(&lease).copied().unwrap_or(0),
-                value: &kv.value,
-            };
+            let row = backup_row(&kv, ttls_s.get(&lease).copied().unwrap_or(0));
             if let Some(step) = steps.push(&row).map_err(|reason| source.failed(reason))? {
                 client.admin().restore_step(&step).await?;
             }

@@ -11,16 +11,15 @@
 //! always remains.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use aspen_model::ClusterId;
-use aspen_store::copies::backup::{BackupDecoder, Decoded};
 use chrono::{DateTime, NaiveDateTime};
 use futures::{StreamExt, stream};
 
 use super::destination::Destination;
 use crate::error::storage::StorageError;
+use crate::reader::BackupReader;
 
 // The fixed parts of a generated backup file name. They must stay stable, because existing backups are
 // recognized by them.
@@ -32,9 +31,6 @@ const ENCRYPTED_SUFFIX: &str = ".backup.age";
 /// The most delete requests in flight at a time. The first run with a low `--keep` may have thousands of
 /// backups to delete.
 const DELETES_MAX_COUNT: usize = 8;
-
-/// Bytes of a file that are read at a time in search of its header.
-const HEADER_READ_BYTES: usize = 4096;
 
 /// A backup's file name in the format that this module generates, with its parsed time and cluster ID. Names
 /// are ordered by time.
@@ -86,16 +82,8 @@ pub async fn list(directory: &Destination) -> Result<Vec<(Name, u64)>, StorageEr
 }
 
 fn cluster_in_header(path: &Path) -> Option<ClusterId> {
-    let mut file = File::open(path).ok()?;
-    let mut decoder = BackupDecoder::default();
-    let mut bytes = [0; HEADER_READ_BYTES];
-    loop {
-        let count = file.read(&mut bytes).ok().filter(|count| *count > 0)?;
-        decoder.feed(&bytes[..count]);
-        if let Some(Decoded::Header(header)) = decoder.next_part().ok()? {
-            return header.origin.cluster_id;
-        }
-    }
+    let file = File::open(path).ok()?;
+    BackupReader::new(path, Box::new(file)).header().ok()?.origin.cluster_id
 }
 
 /// Which backups remain. Both numbers include the new backup.

@@ -177,6 +177,18 @@ pub(crate) fn key_value(row: BackupRow<'_>) -> KeyValue {
     }
 }
 
+pub(crate) fn backup_row(kv: &KeyValue, lease_ttl_s: u64) -> BackupRow<'_> {
+    BackupRow {
+        key: &kv.key,
+        create_revision: kv.create_revision.into(),
+        mod_revision: kv.mod_revision.into(),
+        version: kv.version.cast_unsigned(),
+        lease: kv.lease.cast_unsigned(),
+        lease_ttl_s,
+        value: &kv.value,
+    }
+}
+
 struct Pager<'c> {
     client: &'c KvClient,
     reading: Reading,

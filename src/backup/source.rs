@@ -24,9 +24,9 @@ use indicatif::ProgressBar;
 
 use self::etcd_snapshot::Converted;
 use self::pipe::Pipe;
+use super::destination::Destination;
 use super::encryption::{HEADER_MAX_BYTES, Identities, is_encrypted};
-use super::location::Location;
-use super::s3::{Download, Object};
+use super::s3::Download;
 use crate::access::{Access, S3Settings};
 use crate::error::Error;
 use crate::error::storage::StorageError;
@@ -181,15 +181,12 @@ impl Source {
         if self.path.as_os_str() == "-" {
             return self.open_file(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?.into());
         }
-        match Location::parse(&self.path)? {
-            Location::File(path) => self.open_file(File::open(path).map_err(failed)?),
-            Location::Object { bucket, key } => {
-                let object = Object::new(bucket, key, &self.s3)?;
-                if object.is_directory() {
-                    return Err(StorageError::Directory { path: self.path.clone() }.into());
-                }
-                Download::start(object).and_then(Input::new).map_err(failed)
+        match Destination::new(&self.path, &self.s3)? {
+            Destination::File(path) => self.open_file(File::open(path).map_err(failed)?),
+            Destination::Object(object) if object.is_directory() => {
+                Err(StorageError::Directory { path: self.path.clone() }.into())
             }
+            Destination::Object(object) => Download::start(object).and_then(Input::new).map_err(failed),
         }
     }
 

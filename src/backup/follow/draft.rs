@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use aspen_model::{Event, EventType};
-use aspen_store::copies::backup::{BackupRow, ChainId, ChangeWriter, Position};
+use aspen_store::copies::backup::{ChainId, ChangeWriter, Position};
 use bytes::Bytes;
 
 use super::authors::Authors;
@@ -13,6 +13,7 @@ use super::poll::Catalog;
 use crate::chain::ChangeFile;
 use crate::chain::mark::{Kind, Mark, Sum, Users, Witness};
 use crate::encryption::{Encryption, Recipients};
+use crate::rows::backup_row;
 
 pub(super) struct Draft {
     pub(super) chain: ChainId,
@@ -114,16 +115,8 @@ fn add(writer: &mut ChangeWriter<Vec<u8>>, event: &Event) -> io::Result<()> {
     let kv = event.kv.as_ref().expect("an event has a key");
     match event.r#type() {
         EventType::Delete => writer.delete(&kv.key),
-        EventType::Put => writer.put(&BackupRow {
-            key: &kv.key,
-            create_revision: kv.create_revision.into(),
-            mod_revision: kv.mod_revision.into(),
-            version: kv.version.cast_unsigned(),
-            lease: kv.lease.cast_unsigned(),
-            // The lease's time to live is not stored with the key. A restore takes it from the lists of
-            // leases that change files record.
-            lease_ttl_s: 0,
-            value: &kv.value,
-        }),
+        // The lease's time to live is not stored with the key. A restore takes it from the lists of leases
+        // that change files record.
+        EventType::Put => writer.put(&backup_row(kv, 0)),
     }
 }

@@ -4,7 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
+
+use crate::progress::styled;
 
 /// Minimum interval between progress lines while the import reads all of the source's keys, which can take
 /// minutes. Such lines are printed only if there is no terminal for a progress bar.
@@ -52,10 +54,7 @@ impl<'t> Progress<'t> {
     }
 
     fn show(&self, template: &str, text: String, line_interval: Duration) -> ProgressBar {
-        let new = || {
-            let style = ProgressStyle::with_template(template).expect("the template is valid");
-            ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear)
-        };
+        let new = || styled(ProgressBar::no_length(), "", template);
         let bar = self.bar.borrow_mut().get_or_insert_with(new).clone();
         if bar.is_hidden() && self.printed_at.get().elapsed() >= line_interval {
             self.note(&text);
