@@ -24,6 +24,8 @@ pub(crate) struct Spool {
     /// a slice of a whole page of rows, and would keep that page in memory.
     memory: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
+    /// How many rows `push_change` has added.
+    added: u64,
     files: Option<(Scratch, Sorter)>,
 }
 
@@ -35,12 +37,14 @@ impl Spool {
     }
 
     /// Adds a row, like [`Self::push`]. Rows added this way are returned in order of key, then of revision,
-    /// and then of `number`, which orders a key's changes within one revision.
-    pub(crate) fn push_change(&mut self, row: &KeyValue, number: u64) -> Result<(), Error> {
+    /// and then of their arrival, which orders a key's changes within one revision.
+    pub(crate) fn push_change(&mut self, row: &KeyValue) -> Result<(), Error> {
+        self.added += 1;
         // Encode the key so that it sorts before every longer key that begins with it, whatever revision is
         // appended. Each zero byte becomes `0, 1`, and `0, 0` ends the key.
         let escaped = Vec::from_iter(row.key.split(|byte| *byte == 0)).join(&[0, 1][..]);
-        let order = [&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes(), &number.to_be_bytes()].concat();
+        let order =
+            [&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes(), &self.added.to_be_bytes()].concat();
         self.insert(order, row.encode_to_vec())
     }
 
@@ -80,5 +84,10 @@ impl Spooled {
             Self::Files(scratch, sorted) => sorted.pop().map_err(|error| scratch.failed(error))?,
         };
         Ok(next.map(|(_, row)| KeyValue::decode(&row[..]).expect("this process has encoded the row")))
+    }
+
+    /// Removes the next row, and decodes the message that was pushed as its value.
+    pub(crate) fn pop_message<M: Message + Default>(&mut self) -> Result<Option<M>, Error> {
+        Ok(self.pop()?.map(|row| M::decode(row.value).expect("this process has encoded the message")))
     }
 }

@@ -9,7 +9,7 @@ use prost::Message;
 
 use crate::error::Error;
 use crate::rows::Rows;
-use crate::spool::{Spool, Spooled};
+use crate::spool::Spool;
 
 /// A change of one key. It is a message so that a spool can hold it.
 #[derive(prost::Message)]
@@ -49,10 +49,6 @@ impl Change {
     pub(crate) fn to_row(&self) -> KeyValue {
         KeyValue { value: self.encode_to_vec().into(), ..self.row.clone() }
     }
-
-    pub(crate) fn pop(spooled: &mut Spooled) -> Result<Option<Self>, Error> {
-        Ok(spooled.pop()?.map(|row| Self::decode(row.value).expect("this process has encoded the change")))
-    }
 }
 
 /// Collects changes, the oldest first, in order to find their previous values.
@@ -65,7 +61,7 @@ pub struct PreviousValues {
 impl PreviousValues {
     pub fn add(&mut self, change: Change) -> Result<(), Error> {
         self.count += 1;
-        self.by_key.push_change(&Change { number: self.count, ..change }.to_row(), self.count)
+        self.by_key.push_change(&Change { number: self.count, ..change }.to_row())
     }
 
     /// Passes the changes to `visit` in the order in which they were added.
@@ -81,7 +77,7 @@ impl PreviousValues {
         let mut by_key = self.by_key.finish()?;
         let mut in_order = Spool::default();
         let mut last: Option<KeyValue> = None;
-        while let Some(mut change) = Change::pop(&mut by_key)? {
+        while let Some(mut change) = by_key.pop_message::<Change>()? {
             change.is_previous_known = Revision::from(change.row.mod_revision) > known_after;
             if change.is_previous_known {
                 change.previous = match (last.replace(change.row.clone()), &mut start) {
@@ -95,7 +91,7 @@ impl PreviousValues {
             in_order.push(change.number, &change.to_row())?;
         }
         let mut in_order = in_order.finish()?;
-        while let Some(change) = Change::pop(&mut in_order)? {
+        while let Some(change) = in_order.pop_message::<Change>()? {
             visit(change)?;
         }
         Ok(())

@@ -19,7 +19,7 @@ impl Queue {
     /// Passes the changes to `visit` in the order in which they were pushed.
     pub fn list<E: From<Error>>(self, mut visit: impl FnMut(Change) -> Result<(), E>) -> Result<(), E> {
         let mut changes = self.changes.finish()?;
-        while let Some(change) = Change::pop(&mut changes)? {
+        while let Some(change) = changes.pop_message::<Change>()? {
             visit(change)?;
         }
         Ok(())

@@ -12,14 +12,12 @@ use crate::spool::Spool;
 #[derive(Default)]
 pub struct Deletions {
     changes: Spool,
-    count: u64,
 }
 
 impl Deletions {
     pub fn add(&mut self, event: Event) -> Result<(), Error> {
-        self.count += 1;
         match event {
-            Event::Change { row, .. } => self.changes.push_change(&row, self.count),
+            Event::Change { row, .. } => self.changes.push_change(&row),
             Event::Start(_) => Ok(()),
         }
     }

@@ -374,7 +374,7 @@ async fn next_pair(
     last_changes: Option<&mut Spooled>,
 ) -> Result<Option<Pair>, Error> {
     if let Some(last_changes) = last_changes {
-        let Some(mut undone) = Undone::pop(last_changes)? else { return Ok(None) };
+        let Some(mut undone) = last_changes.pop_message::<Undone>()? else { return Ok(None) };
         let key = undone.last.as_ref().expect("an undo covers only keys with a selected change").key.clone();
         let old = match undone.preceding.take() {
             Some(row) => (row.version != 0).then_some(row),

@@ -11,7 +11,7 @@ use super::revisions::Revisions;
 use crate::error::Error;
 use crate::history::{ByAuthor, Change, Event};
 use crate::selection::Selection;
-use crate::spool::{Spool, Spooled};
+use crate::spool::Spool;
 
 /// A write that an undo leaves in place, or returns a key to. It is a message so that a spool can hold it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -100,10 +100,6 @@ impl Undone {
         }
         self.replaced = other.map(|other| other.row);
     }
-
-    pub(super) fn pop(spooled: &mut Spooled) -> Result<Option<Self>, Error> {
-        Ok(spooled.pop()?.map(|row| Self::decode(row.value).expect("this process has encoded the changes")))
-    }
 }
 
 /// The keys that an undo covers.
@@ -139,12 +135,11 @@ pub struct AuthoredChanges {
     /// It has seen only the changes inside the range.
     pub by: ByAuthor,
     by_key: Spool,
-    count: u64,
 }
 
 impl AuthoredChanges {
     pub fn new(revisions: Revisions, by: ByAuthor) -> Self {
-        Self { revisions, by, by_key: Spool::default(), count: 0 }
+        Self { revisions, by, by_key: Spool::default() }
     }
 
     /// Records a change if its key is in `selection`. The changes of one key must be added oldest first.
@@ -158,15 +153,14 @@ impl AuthoredChanges {
         } else {
             row.value.clear();
         }
-        self.count += 1;
-        self.by_key.push_change(&Change::new(row, None, author.as_ref()).to_row(), self.count)
+        self.by_key.push_change(&Change::new(row, None, author.as_ref()).to_row())
     }
 
     /// Returns the keys that `author` has changed inside the range.
     pub fn of(self, author: &Author, extent: Extent) -> Result<LastChanges, Error> {
         let mut changes = self.by_key.finish()?;
         let mut keys = LastChanges::default();
-        let mut next = Change::pop(&mut changes)?;
+        let mut next = changes.pop_message::<Change>()?;
         while let Some(key) = next.as_ref().map(|change| change.row.key.clone()) {
             let mut undone = Undone::default();
             // The newest write of someone else that lies inside the range and after a selected change.
@@ -194,7 +188,7 @@ impl AuthoredChanges {
                         other = Some(change);
                     }
                 }
-                next = Change::pop(&mut changes)?;
+                next = changes.pop_message()?;
             }
             if let Some(own) = own {
                 undone.end_with_own(own, other, self.revisions.last);

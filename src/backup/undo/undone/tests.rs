@@ -71,7 +71,8 @@ fn undo(writes: &[Write], last: usize, extent: Extent) -> Option<Outcome> {
     }
     let unknown = writes[1..last].iter().filter(|(_, author)| author.is_none()).count();
     assert_eq!(changes.by.unknown.changes, unknown as u64, "{writes:?}");
-    let undone = Undone::pop(&mut changes.of(&culprit(), extent).unwrap().0.finish().unwrap()).unwrap()?;
+    let mut keys = changes.of(&culprit(), extent).unwrap().0.finish().unwrap();
+    let undone = keys.pop_message::<Undone>().unwrap()?;
     let before = undone.preceding.clone().unwrap_or_else(|| writes[0].0.clone());
     let action = decide_undone(existing(&before), &undone, existing(&writes[writes.len() - 1].0));
     Some(Outcome { action, before, later: undone.later, restored: undone.restored })
