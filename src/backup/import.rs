@@ -97,7 +97,7 @@ impl<'a> Import<'a> {
         }
         ttls_s.into_iter().for_each(|(lease, ttl_s)| leases.adopt(lease, ttl_s));
         let target = follow::Target::Mirror { id, steps: 0, revisions_kept: report.revisions_kept };
-        Ok(Follower::new(source, client, leases, target, revision))
+        Ok(Follower::new(self, target, revision))
     }
 
     /// Copies all keys with ordinary writes instead of a restore, so their revisions are not kept.
@@ -106,7 +106,19 @@ impl<'a> Import<'a> {
         ensure_empty(client, source).await?;
         self.check(users, Support::Lacking).await?;
         source.progress.note(PLAIN);
-        leases.renew_during(client, Box::pin(write_all(client, source, leases))).await
+        leases.renew_during(client, Box::pin(self.write_all())).await
+    }
+
+    async fn write_all(&self) -> Result<Follower<'_>, Error> {
+        let revision = self.source.revision().await?;
+        let mut follower = Follower::new(self, follow::Target::Plain(plain::Writer::default()), revision);
+        let mut pages = Pages::new(&self.source, revision, "import");
+        while let Some(page) = pages.next().await? {
+            follower.put(page).await?;
+        }
+        self.leases.renew_all(self.client).await?;
+        follower.recopy_lost_keys().await?;
+        Ok(follower)
     }
 
     /// Fails if the keys would lose their protection, or do not fit into the destination.
@@ -178,11 +190,8 @@ async fn stage(
     // The keys will be copied as of `revision`. Read it before listing the leases, so that a lease granted
     // after the listing cannot have any of the copied keys attached.
     let revision = source.revision().await?;
-    let users = match choice {
-        Some(Users::Skip) => SourceUsers::skipped(source).await,
-        Some(Users::Add) | None => SourceUsers::read(source).await?,
-    };
-    if choice.is_none() && catalog::would_add_credentials(client, &users.catalog()).await? {
+    let users = SourceUsers::read(source, choice).await?;
+    if choice.is_none() && catalog::would_add_credentials(client, &users.catalog).await? {
         return Err(Error::refused(
             code::NOT_EMPTY,
             "the source has users that this cluster lacks, and this cluster has its own users or clients; nothing was imported",
@@ -196,7 +205,7 @@ async fn stage(
     let mut ttls_s = source.lease_ttls_s(listed).await?;
     let leases =
         ttls_s.iter().map(|(id, ttl_s)| BackupLease { id: id.cast_signed(), ttl_s: *ttl_s }).collect();
-    let sent = BackupCatalog { keeps_revisions: true, leases, ..users.catalog() };
+    let sent = BackupCatalog { keeps_revisions: true, leases, ..users.catalog.clone() };
     sent.validate().map_err(|reason| source.failed(reason))?;
     client.admin().restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
     catalog::send(client, id, &sent).await?;
@@ -223,21 +232,4 @@ async fn stage(
         client.admin().restore_step(&last).await?;
     }
     Ok((Staged { revision, keys, ttls_s, users }, commit))
-}
-
-async fn write_all<'c>(
-    client: &'c KvClient,
-    source: &'c SourceStore<'c>,
-    leases: &'c Leases,
-) -> Result<Follower<'c>, Error> {
-    let revision = source.revision().await?;
-    let mut follower =
-        Follower::new(source, client, leases, follow::Target::Plain(plain::Writer::default()), revision);
-    let mut pages = Pages::new(source, revision, "import");
-    while let Some(page) = pages.next().await? {
-        follower.put(page).await?;
-    }
-    leases.renew_all(client).await?;
-    follower.recopy_lost_keys().await?;
-    Ok(follower)
 }

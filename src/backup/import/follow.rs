@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::leases::{Leases, TTL_MIN_S};
 use super::source::SourceStore;
 use super::watch::{Batch, SourceWatch};
-use super::{RENUMBERED, changed_in_both, plain};
+use super::{Import, RENUMBERED, changed_in_both, plain};
 use crate::Error;
 
 /// After the user has interrupted the import, it gives up if the source sends none of the remaining changes
@@ -67,13 +67,8 @@ struct Ended {
 }
 
 impl<'c> Follower<'c> {
-    pub(super) fn new(
-        source: &'c SourceStore<'c>,
-        client: &'c KvClient,
-        leases: &'c Leases,
-        target: Target,
-        copied: u64,
-    ) -> Self {
+    pub(super) fn new(import: &'c Import<'c>, target: Target, copied: u64) -> Self {
+        let Import { client, source, leases } = import;
         Self { source, client, leases, target, copied, is_partial: false }
     }
 

@@ -12,33 +12,28 @@ use aspen_model::messages::etcdserverpb::{
 use super::source::SourceStore;
 use crate::Error;
 use crate::progress::Notes;
-use crate::restore::catalog;
+use crate::restore::{Users, catalog};
 
 pub(super) struct SourceUsers {
-    found: BackupCatalog,
+    /// The source's users and roles, for the restore. This catalog leaves authentication disabled, because
+    /// the copied users have no passwords and could not log in.
+    pub(super) catalog: BackupCatalog,
     is_auth_enabled: bool,
 }
 
 impl SourceUsers {
-    pub(super) async fn read(source: &SourceStore<'_>) -> Result<Self, Error> {
-        let found = source.optional(read(source).await)?.map_err(|error| {
-            Error::refused(
-                "bad_input",
-                format!("the source's users and roles cannot be read, so nothing was imported: {error}"),
-                "log in to the source with --source-user root, or add --users skip to leave them out",
-            )
-        })?;
-        Ok(Self { found, is_auth_enabled: source.is_auth_enabled().await })
-    }
-
-    pub(super) async fn skipped(source: &SourceStore<'_>) -> Self {
-        Self { found: BackupCatalog::default(), is_auth_enabled: source.is_auth_enabled().await }
-    }
-
-    /// Returns the source's users and roles as a catalog for the restore. The catalog leaves authentication
-    /// disabled, because the copied users have no passwords and could not log in.
-    pub(super) fn catalog(&self) -> BackupCatalog {
-        self.found.clone()
+    pub(super) async fn read(source: &SourceStore<'_>, choice: Option<Users>) -> Result<Self, Error> {
+        let catalog = match choice {
+            Some(Users::Skip) => BackupCatalog::default(),
+            Some(Users::Add) | None => source.optional(read(source).await)?.map_err(|error| {
+                Error::refused(
+                    "bad_input",
+                    format!("the source's users and roles cannot be read, so nothing was imported: {error}"),
+                    "log in to the source with --source-user root, or add --users skip to leave them out",
+                )
+            })?,
+        };
+        Ok(Self { catalog, is_auth_enabled: source.is_auth_enabled().await })
     }
 
     /// Reports how many of the source's users and roles were copied, and which were skipped. Also reports
