@@ -109,7 +109,7 @@ impl Error {
             Self::Client(error) if error.is_unavailable() => Cause::Outage,
             Self::Client(_) | Self::HistoryGone(_) | Self::PrefixBusy => Cause::Refusal,
             Self::Storage(error) => error.cause(),
-            Self::Author(error) => error.cause(),
+            Self::Author(AuthorError::Hidden { .. } | AuthorError::NotRecorded) => Cause::Refusal,
             Self::BadTransfer { .. } => Cause::Outage,
             Self::Described(cause, _) => *cause,
             _ => Cause::Input,

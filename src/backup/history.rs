@@ -9,7 +9,6 @@ mod by_author;
 mod previous;
 mod queue;
 
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use aspen_client::{ClientError, KvClient};
@@ -121,7 +120,7 @@ pub fn of_chain<E: From<Error>>(
     let mut visited = Ok(());
     let reached = chain::changes(path, access, query, &mut |entry| {
         visited = listing.add(entry, &mut visit);
-        if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        visited.is_ok().ok_or(Error::Stopped)
     });
     visited?;
     let reached = reached?;

@@ -81,21 +81,18 @@ impl Input {
 impl Source {
     pub fn new(path: &Path, args: &Access) -> Result<Self, Error> {
         Ok(Self {
+            path: path.to_owned(),
             identities: Identities::read(&args.identity)?,
             s3: args.s3.clone(),
             etcd_checksum: args.etcd_checksum,
-            ..Self::at(path)
+            ..Self::default()
         })
     }
 
     /// Creates a source whose backup is computed by `generator` each time it is opened. `path` names the
     /// input of that computation, such as a backup chain.
     pub fn generated(path: &Path, generator: Generator) -> Self {
-        Self { generator: Some(generator), ..Self::at(path) }
-    }
-
-    fn at(path: &Path) -> Self {
-        Self { path: path.to_owned(), ..Self::default() }
+        Self { path: path.to_owned(), generator: Some(generator), ..Self::default() }
     }
 
     /// Declares that the source is opened only once, so that a pipe needs no copy.

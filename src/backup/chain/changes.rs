@@ -6,7 +6,6 @@
 //! - Files are decoded one chunk at a time. Besides that chunk, only a limited batch of files prefetched from
 //!   S3 is in memory.
 
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use aspen_model::Revision;
@@ -45,10 +44,10 @@ pub struct Query<'q> {
     pub through: Revision,
 }
 
-type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
+type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> Result<(), Error>;
 
 /// Reads the backup chains at `path`, and calls `visit` with each change that `query` selects. Returns the
-/// last revision that was read. If `visit` returns `Break`, the error is [`Error::Stopped`].
+/// last revision that was read. `visit` ends the listing by returning [`Error::Stopped`].
 pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
     let (mut directory, mut chains) = Directory::of_one_cluster(
         path,
@@ -109,10 +108,10 @@ impl Listing<'_, '_> {
             let bar = byte_bar("backup", chain.base.map_or(0, |base| base.bytes));
             let (base, header) = BaseReader::open(directory, &chain, &bar)?;
             let fault = self.fault.take().map(|(fault, _)| fault);
-            self.emit(Entry::Base { revision: header.revision, fault })?;
-            base.for_each(
-                |row| if (self.query.is_wanted)(row.key) { self.emit(Entry::Row(row)) } else { Ok(()) },
-            )?;
+            (self.visit)(Entry::Base { revision: header.revision, fault })?;
+            base.for_each(|row| {
+                if (self.query.is_wanted)(row.key) { (self.visit)(Entry::Row(row)) } else { Ok(()) }
+            })?;
             self.reached = header.revision;
         }
         // Skip each provisional file whose changes a later, final file repeats. A provisional file lacks the
@@ -132,10 +131,6 @@ impl Listing<'_, '_> {
             return Ok(());
         }
         self.last_listed = (change.revision, change.number);
-        self.emit(Entry::Change(change))
-    }
-
-    fn emit(&mut self, entry: Entry<'_>) -> Result<(), Error> {
-        (self.visit)(entry).continue_value().ok_or(Error::Stopped)
+        (self.visit)(Entry::Change(change))
     }
 }

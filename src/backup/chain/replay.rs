@@ -79,7 +79,15 @@ impl Replay {
         // Open the full backup first, so that a wrong decryption key or a missing backup is reported before
         // the slow reading of all changes.
         let catalog = BaseReader::open(directory, chain, &ProgressBar::hidden())?.0.catalog();
-        let mut replay = Self::new(stop, chain.id.base, Catalogs::new(stop, chain.id.base, catalog));
+        let mut replay = Self {
+            stop,
+            reached: chain.id.base,
+            at: chain.id.base,
+            begun: chain.id.base.revision,
+            catalogs: Catalogs::new(stop, chain.id.base, catalog),
+            skipped_fault: None,
+            digests: Digests::new(),
+        };
         let target = stop.target;
         let end = chain.extent();
         let needed = chain.changes.iter().filter(|file| stop.needs(file));
@@ -118,18 +126,6 @@ impl Replay {
             }
         };
         Err(ChainError::Broken { fault, last: Some(replay.at) }.into())
-    }
-
-    fn new(stop: Stop, base: Position, catalogs: Catalogs) -> Self {
-        Self {
-            stop,
-            reached: base,
-            at: base,
-            begun: base.revision,
-            catalogs,
-            skipped_fault: None,
-            digests: Digests::new(),
-        }
     }
 
     /// Reads one change file, and passes each change up to the target to `apply`, unless it was already

@@ -3,8 +3,6 @@
 use aspen_model::code;
 use aspen_model::json::ErrorBody;
 
-use super::storage::Cause;
-
 /// How a cluster below version 6 gets authors.
 pub const UPGRADE_ACTION: &str = "upgrade all members, and then wait until the downgrade window ends, or run `aspen upgrade finalize`. Only later changes get an author";
 
@@ -19,13 +17,6 @@ pub enum AuthorError {
 }
 
 impl AuthorError {
-    pub(super) fn cause(&self) -> Cause {
-        match self {
-            Self::Ambiguous { .. } => Cause::Input,
-            Self::Hidden { .. } | Self::NotRecorded => Cause::Refusal,
-        }
-    }
-
     pub(super) fn body(&self) -> ErrorBody {
         match self {
             Self::Ambiguous { choices, .. } => {
