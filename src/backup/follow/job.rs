@@ -60,7 +60,7 @@ pub enum Line<'l> {
 }
 
 /// Why the writing of a chain has stopped: the chain cannot be continued, or an error has occurred.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub(super) enum Halt {
     Ended(End),
     Failed(Error),
@@ -212,11 +212,7 @@ impl<'j> Job<'j> {
         self.note(&format!("{error}; {}", error.body().action));
     }
 
-    pub(super) fn warn_of_start(&self, halt: &Halt) {
-        let reason = match halt {
-            Halt::Ended(reason) => reason.to_string(),
-            Halt::Failed(error) => error.to_string(),
-        };
+    pub(super) fn warn_of_start(&self, reason: &Halt) {
         self.note(&format!("cannot start or resume a chain: {reason}; still trying"));
     }
 }

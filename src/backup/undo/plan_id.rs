@@ -14,12 +14,12 @@
 //! The import's own writes change none of the parts, so an interrupted import can be repeated with the same
 //! value.
 
-use std::fmt;
 use std::str::FromStr;
 
 use aspen_model::{ClusterId, KeyRange, KeyValue, Revision};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{revision}-{existing_keys}-{input_hash:016x}")]
 pub struct PlanId {
     pub revision: Revision,
     existing_keys: u64,
@@ -29,12 +29,6 @@ pub struct PlanId {
 impl PlanId {
     pub fn has_input_of(self, other: Self) -> bool {
         self.input_hash == other.input_hash
-    }
-}
-
-impl fmt::Display for PlanId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{:016x}", self.revision, self.existing_keys, self.input_hash)
     }
 }
 
