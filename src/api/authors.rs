@@ -40,8 +40,7 @@ fn named(kind: AuthorKind, name: &[u8]) -> Bytes {
         return [&[kind as u8], name].concat().into();
     }
     let text = String::from_utf8_lossy(name);
-    let kept_max_bytes = Author::NAME_MAX_BYTES - 1 - HASH_DIGITS_COUNT;
-    let end = (0..=kept_max_bytes).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = text.floor_char_boundary(Author::NAME_MAX_BYTES - 1 - HASH_DIGITS_COUNT);
     let hash = blake3::hash(name).to_hex();
     Author::new(kind, format!("{}~{}", &text[..end], &hash.as_str()[..HASH_DIGITS_COUNT])).to_bytes().into()
 }

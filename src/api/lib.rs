@@ -274,11 +274,7 @@ impl Api {
             .min(open.idle_limit_bytes(Priority::Connection) / CONNECTION_BYTES);
         let (routes, rows) = routes::all().finish();
         let shared = Arc::new(Shared {
-            replies: state
-                .service
-                .as_ref()
-                .map(|service| service.kv.reply_memory().clone())
-                .unwrap_or_default(),
+            replies: state.service.as_ref().map_or_default(|service| service.kv.reply_memory().clone()),
             parsing: Offload::default(),
             large_calls: Offload::default(),
             api: state,

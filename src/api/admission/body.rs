@@ -21,7 +21,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, Version, header};
 use bytes::BytesMut;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use serde::de::DeserializeOwned;
 
 use super::elements::{self, count_in_json};
@@ -273,16 +273,8 @@ pub(crate) async fn drain_refused(request: Request) {
 
 /// Discards the rest of a body, within limits on its size and time. A connection that is closed with unread
 /// bytes is reset, and the sender would never see the refusal.
-async fn drain(mut body: Body) {
-    let mut left = HTTP_DRAIN_MAX_BYTES;
-    let drained = async {
-        while let Some(Ok(frame)) = body.frame().await {
-            let bytes = frame.data_ref().map_or(0, Bytes::len);
-            if bytes > left {
-                return;
-            }
-            left -= bytes;
-        }
-    };
+async fn drain(body: Body) {
+    let mut body = Limited::new(body, HTTP_DRAIN_MAX_BYTES);
+    let drained = async { while let Some(Ok(_)) = body.frame().await {} };
     tokio::time::timeout(Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS), drained).await.ok();
 }

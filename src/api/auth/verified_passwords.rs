@@ -15,7 +15,6 @@ use aspen_model::ClusterVersion;
 use aspen_model::messages::authpb::User;
 use aspen_store::memory::fair_queue::Permit;
 use aspen_store::mutex::lock_anyway;
-use bytes::Bytes;
 use lru::LruCache;
 use tokio::time::Instant;
 use tonic::Status;
@@ -58,8 +57,7 @@ impl VerifiedPasswords {
         password: String,
         version: ClusterVersion,
     ) -> Result<bool, Status> {
-        let (name, stored): (Bytes, Bytes) =
-            user.map(|user| (user.name.clone(), user.password.clone())).unwrap_or_default();
+        let (name, stored) = user.map_or_default(|user| (user.name.clone(), user.password.clone()));
         let mac = self.mac_of(&stored, &password);
         let hashing = HashingPermit::acquire().await;
         // Nothing may be awaited between this lookup and the start of the hash, or a caller could cancel the
