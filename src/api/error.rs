@@ -26,8 +26,10 @@ pub(crate) enum ApiError {
     Kv(#[from] KvError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Denied(#[from] Denied),
+    /// A "permission denied" whose message names the user or client, and the operation that it attempted. The
+    /// JSON response takes its other fields from `cause`.
+    #[error("{message}")]
+    Denied { message: String, cause: Box<ApiError> },
     /// An error that only etcd's API has.
     #[error("{}", .0.message())]
     Status(#[from] Status),
@@ -122,18 +124,6 @@ pub(crate) enum ApiError {
     Applied { write: &'static str, revision: i64, succeeded: bool, cause: Box<ApiError> },
     #[error("the cluster has revoked the client, but this node still admits it: {cause}")]
     RevokedButAdmitted { cause: Box<ApiError> },
-}
-
-/// A "permission denied" error whose message names the user or client, and the operation that it attempted.
-#[derive(Debug, thiserror::Error)]
-#[error("{opening} {attempt}")]
-pub(crate) struct Denied {
-    /// The underlying error. The JSON error response takes its suggested action and its other fields from
-    /// this error.
-    pub(crate) cause: Box<AuthError>,
-    /// The start of the message, which names the sender.
-    pub(crate) opening: String,
-    pub(crate) attempt: String,
 }
 
 impl From<AuthError> for ApiError {

@@ -19,7 +19,7 @@ use futures::future::try_join_all;
 
 use super::authenticate::{Caller, Who};
 use crate::Shared;
-use crate::error::{ApiError, Denied};
+use crate::error::ApiError;
 
 /// Maximum number of bytes of a key that a permission error quotes.
 const QUOTED_KEY_MAX_BYTES: usize = 200;
@@ -54,7 +54,7 @@ impl Caller {
     fn ensure_root_if_user(&self) -> Result<(), ApiError> {
         match &self.who {
             Who::User(user) if !AuthView::is_root(user) => {
-                Err(denied_user(user, "do this, which needs the role root".to_owned()))
+                Err(denied_user(user, "do this, which needs the role root"))
             }
             _ => self.ensure_user(),
         }
@@ -73,10 +73,10 @@ fn denied(client: &Client) -> AuthError {
     AuthError::ClientDenied { name: client.name.clone(), rights: RightsForm::from(client).to_string() }
 }
 
-fn denied_user(user: &User, attempt: String) -> ApiError {
+fn denied_user(user: &User, attempt: &str) -> ApiError {
     let name = String::from_utf8_lossy(&user.name);
-    let opening = format!("permission denied: none of the user's roles allows '{name}' to");
-    Denied { cause: Box::new(AuthError::Denied), opening, attempt }.into()
+    let message = format!("permission denied: none of the user's roles allows '{name}' to {attempt}");
+    ApiError::Denied { message, cause: Box::new(AuthError::Denied.into()) }
 }
 
 fn describe_attempt(range: &KeyRange, access: Access) -> String {
@@ -123,10 +123,10 @@ impl Permitted<'_> {
         };
         self.caller.trace.note_denied_key(&range.key);
         match holder {
-            Holder::User(user) => Err(denied_user(user, attempt())),
+            Holder::User(user) => Err(denied_user(user, &attempt())),
             Holder::Client(client) => {
-                let cause = Box::new(denied(client));
-                Err(Denied { opening: format!("{cause}, so it may not"), cause, attempt: attempt() }.into())
+                let cause = Box::new(ApiError::from(denied(client)));
+                Err(ApiError::Denied { message: format!("{cause}, so it may not {}", attempt()), cause })
             }
         }
     }

@@ -58,7 +58,7 @@ impl From<ApiError> for Status {
                 Self::not_found("etcdserver: member not found")
             }
             ApiError::Cluster(other) => Self::failed_precondition(format!("{other}: {}", other.action())),
-            ApiError::Denied(denied) => with_reason(of(&AuthError::Denied.into()), denied.to_string()),
+            ApiError::Denied { message, .. } => with_reason(of(&AuthError::Denied.into()), message),
             ApiError::Status(status) => status,
             ApiError::ConnectionsFull { .. } => ApiError::no_connection(error.with_action()).into(),
             // etcd's Go client retries reads and streams only after `UNAVAILABLE`. For a write,

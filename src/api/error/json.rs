@@ -16,7 +16,7 @@ impl ApiError {
             Self::Kv(error) | Self::Cluster(ClusterError::Kv(error)) => kv_status(error),
             Self::Cluster(error) => cluster_status(error),
             Self::Applied { cause, .. } | Self::RevokedButAdmitted { cause } => cause.status(),
-            Self::Denied(_) => StatusCode::FORBIDDEN,
+            Self::Denied { .. } => StatusCode::FORBIDDEN,
             Self::Status(status) => nearest(status.code()).0,
             Self::Agent(error) => agent_status(error),
             Self::Peer(PeerError::BadTicket { .. }) => StatusCode::BAD_REQUEST,
@@ -66,15 +66,13 @@ impl ApiError {
         let (code, action) = match self {
             Self::Kv(error) => return error.into(),
             Self::Cluster(error) => return error.into(),
-            Self::Denied(denied) => {
-                return ErrorBody::from(&KvError::from((*denied.cause).clone()))
-                    .with_message(denied.to_string());
-            }
             Self::Applied { cause, .. } => {
                 let action = "do not send it as a new write. To get its results, repeat it with the same session and sequence if it has them, or read the keys at that revision or the one before. That needs permission to read the keys, and \"encoding\": \"base64\" for binary data";
                 return self.body_around(cause).with_action(action);
             }
-            Self::RevokedButAdmitted { cause } => return self.body_around(cause),
+            Self::Denied { cause, .. } | Self::RevokedButAdmitted { cause } => {
+                return self.body_around(cause);
+            }
             Self::Status(status) => nearest(status.code()).1,
             Self::Form(error) => (error.code(), error.action()),
             Self::Peer(error) => (error.code(), error.action()),

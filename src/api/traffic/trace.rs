@@ -294,7 +294,9 @@ impl Drop for Renewal<'_> {
 
 fn is_denial(refusal: &ApiError) -> bool {
     use AuthError::{BadPassword, BadToken, ClientDenied, Denied, KeysClosed, NoUser, NotAdmitted};
-    let ApiError::Kv(KvError::Auth(error)) = refusal else { return matches!(refusal, ApiError::Denied(_)) };
+    let ApiError::Kv(KvError::Auth(error)) = refusal else {
+        return matches!(refusal, ApiError::Denied { .. });
+    };
     matches!(error, NoUser | BadToken | BadPassword | NotAdmitted | KeysClosed | Denied | ClientDenied { .. })
 }
 
