@@ -114,9 +114,9 @@ fn end_of(standing: Standing, way: Way, need: Need, needs_leader: bool) -> Optio
 }
 
 /// Whether the error says that no leader has taken the request. If one may have, the error is another.
-pub(crate) fn lacks_cluster(error: &KvError) -> bool {
+pub(crate) fn lacks_cluster(error: &ApiError) -> bool {
     use KvError::{MemberRefused, NoQuorum, NotInitialized, Removed};
-    matches!(error, NoQuorum { .. } | NotInitialized | MemberRefused { .. } | Removed { .. })
+    matches!(error, ApiError::Kv(NoQuorum { .. } | NotInitialized | MemberRefused { .. } | Removed { .. }))
 }
 
 impl ApiState {

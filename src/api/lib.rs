@@ -387,8 +387,7 @@ fn refuse_call(full: ApiError, row: Row, connection: &Connection, request: &Requ
     match full {
         _ if !middleware::is_grpc(request.headers()) => full.into_response(),
         _ if connection.is_for_probe => refused(ApiError::no_connection(full.to_string())),
-        _ if row.may_write() => refused(full.of_write()),
-        _ => refused(full),
+        _ => refused(row.refusal(full)),
     }
 }
 

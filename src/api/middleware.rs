@@ -115,7 +115,7 @@ async fn pass_and_admit(shared: &Shared, head: &Parts, sender: &Credentials) -> 
         Box::pin(shared.pass_unread(sender)).await.map_err(Unadmitted::Standing)?;
     }
     match shared.admit(head, sender).await {
-        Err(ApiError::Kv(error)) if sender.way == Way::Go && lacks_cluster(&error) => {
+        Err(error) if sender.way == Way::Go && lacks_cluster(&error) => {
             Err(Unadmitted::Standing(Box::pin(shared.refuse_unconfirmed(sender)).await))
         }
         admitted => admitted.map_err(Unadmitted::Sender),

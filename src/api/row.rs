@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::Shared;
 use crate::call_kind::Need;
+use crate::error::ApiError;
 use crate::policy::{Audience, Class, Policy};
 
 #[derive(Clone, Copy)]
@@ -143,5 +144,12 @@ impl Row {
 
     pub(crate) fn may_write(&self) -> bool {
         !matches!(self.effect, Effect::Reads | Effect::ReadsKeys | Effect::Renews)
+    }
+
+    /// Chooses the gRPC code for a call that was refused for lack of memory. If the call may write, the code
+    /// becomes `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would not tell the client that nothing was
+    /// written. Other refusals are returned unchanged.
+    pub(crate) fn refusal(&self, refusal: ApiError) -> ApiError {
+        if self.may_write() { refusal.of_write() } else { refusal }
     }
 }

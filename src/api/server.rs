@@ -65,7 +65,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -279,26 +279,20 @@ async fn serve_in(slot: ConnectionSlot, origin: Option<Origin>, stream: Accepted
 
 async fn serve_socket(stream: Accepted, mut known: Connection, server: &Server) {
     known.node_has_tls = server.tls.is_some();
-    let (halves, channel): (Halves, _) = match (stream, &server.tls) {
+    let (halves, channel) = match (stream, &server.tls) {
         (Accepted::Tcp(stream), Some(tls)) => return serve_tls(stream, tls, known, server).await,
-        (Accepted::Tcp(stream) | Accepted::PlainTcp(stream), _) => {
-            let (read, write) = stream.into_split();
-            ((Box::new(read), Box::new(write)), Channel::Plain)
-        }
-        (Accepted::Private(stream), _) => {
-            let (read, write) = stream.into_split();
-            ((Box::new(read), Box::new(write)), Channel::Private)
-        }
-        (Accepted::Unix(stream), _) => {
-            let (read, write) = stream.into_split();
-            ((Box::new(read), Box::new(write)), Channel::Unix)
-        }
-        (Accepted::InProcess(stream), _) => {
-            let (read, write) = tokio::io::split(stream);
-            ((Box::new(read), Box::new(write)), Channel::InProcess)
-        }
+        (Accepted::Tcp(tcp) | Accepted::PlainTcp(tcp), _) => (box_halves(tcp.into_split()), Channel::Plain),
+        (Accepted::Private(unix), _) => (box_halves(unix.into_split()), Channel::Private),
+        (Accepted::Unix(unix), _) => (box_halves(unix.into_split()), Channel::Unix),
+        (Accepted::InProcess(stream), _) => (box_halves(tokio::io::split(stream)), Channel::InProcess),
     };
     serve_http(halves, Arc::new(known.over(channel)), server).await;
+}
+
+fn box_halves(
+    (read, write): (impl AsyncRead + Send + Unpin + 'static, impl AsyncWrite + Send + Unpin + 'static),
+) -> Halves {
+    (Box::new(read), Box::new(write))
 }
 
 async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Server) {
@@ -326,8 +320,7 @@ async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Ser
         _ => return,
     };
     let known = Arc::new(known.over(Channel::Tls(certificate)));
-    let (read, write) = tokio::io::split(stream);
-    let served = serve_http((Box::new(read), Box::new(write)), known.clone(), server);
+    let served = serve_http(box_halves(tokio::io::split(stream)), known.clone(), server);
     let Channel::Tls(Some(certificate)) = &known.channel else { return served.await };
     tokio::select! {
         biased;

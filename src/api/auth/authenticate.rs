@@ -203,6 +203,11 @@ impl Caller {
         }
     }
 
+    /// Returns the client who sent the request, or `None` for any other kind of sender.
+    pub(crate) fn client(&self) -> Option<&Arc<Client>> {
+        if let Who::Client(client) = &self.who { Some(client) } else { None }
+    }
+
     pub(super) fn is_user_or_client(&self) -> bool {
         self.user().is_some() || self.clients().next().is_some()
     }
@@ -211,8 +216,7 @@ impl Caller {
     /// whose token the request carries, and the client whose `aspen connect` tunnel it came through. Each of
     /// them must have permission for the request.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
-        let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
-        own.into_iter().chain(&self.through)
+        self.client().into_iter().chain(&self.through)
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) fn of(error: &KvError) -> Status {
     with_reason(Status::new(code, format!("etcdserver: {text}")), error.to_string())
 }
 
-fn with_reason(mut status: Status, mut reason: String) -> Status {
+pub(crate) fn with_reason(mut status: Status, mut reason: String) -> Status {
     reason.truncate(reason.floor_char_boundary(REASON_MAX_BYTES));
     // Convert bytes, because the conversion of a string refuses all that is not ASCII.
     if let Ok(reason) = MetadataValue::<Ascii>::try_from(reason.as_bytes()) {

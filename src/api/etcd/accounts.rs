@@ -13,7 +13,6 @@ use aspen_model::{AuthError, AuthNoun, Client, KeyRange, ROOT};
 use aspen_store::mvcc::auth::{Access, AuthView};
 
 use super::{Caller, Node};
-use crate::auth::authenticate::Who;
 use crate::error::ApiError;
 
 pub(super) async fn get_user(
@@ -21,7 +20,7 @@ pub(super) async fn get_user(
     caller: Caller,
     AuthUserGetRequest { name }: AuthUserGetRequest,
 ) -> Result<AuthUserGetResponse, ApiError> {
-    let client = client_of(&caller).filter(|client| client.name == name);
+    let client = caller.client().filter(|client| client.name == name);
     let is_own_user = caller.user().is_some_and(|user| *user.name == *name.as_bytes());
     let permitted = if is_own_user { Ok(()) } else { caller.ensure_root() };
     let sees_stored = permitted.is_ok();
@@ -43,8 +42,8 @@ pub(super) async fn get_role(
     caller: Caller,
     AuthRoleGetRequest { role: name }: AuthRoleGetRequest,
 ) -> Result<AuthRoleGetResponse, ApiError> {
-    let owner = client_of(&caller).filter(|client| own_role(client) == name);
-    let holder = client_of(&caller).filter(|client| client.roles.contains(&name));
+    let owner = caller.client().filter(|client| own_role(client) == name);
+    let holder = caller.client().filter(|client| client.roles.contains(&name));
     if owner.or(holder).is_none() && caller.user().is_none_or(|user| !user.roles.contains(&name)) {
         caller.ensure_root()?;
     }
@@ -65,10 +64,6 @@ async fn current_view(node: &Node, caller: &Caller) -> Result<AuthView, ApiError
     node.refresh_auth().await?;
     node.ensure_current(caller)?;
     Ok(node.service()?.replica.reader().auth())
-}
-
-fn client_of(caller: &Caller) -> Option<&Client> {
-    if let Who::Client(client) = &caller.who { Some(client.as_ref()) } else { None }
 }
 
 fn own_role(client: &Client) -> String {

@@ -23,7 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Caller, Credentials, Node, calls, gateway, needs};
+use super::{Caller, Credentials, Node, calls, gateway};
 use crate::admission::body::{drain_refused, read_more};
 use crate::admission::open::Priority;
 use crate::admission::output::held;
@@ -31,7 +31,7 @@ use crate::admission::sending::Streamed;
 use crate::call_kind::Need;
 use crate::error::ApiError;
 use crate::error::etcd::{refused, refused_as_json};
-use crate::gate::Verdict;
+use crate::gate::{Verdict, lacks_cluster};
 use crate::policy::Audience;
 use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
@@ -159,7 +159,7 @@ async fn log_in(
         node.pass(caller, Need::Leader).await?;
     }
     let outcome = calls::call(node, method, caller, message).await;
-    let is_in_doubt = outcome.as_ref().is_err_and(needs::lacks_cluster);
+    let is_in_doubt = outcome.as_ref().is_err_and(lacks_cluster);
     *lock_anyway(failed_login) = is_in_doubt.then_some(mac);
     match (caller.verdict(node.api.standing(), Need::Leader), outcome) {
         (Verdict::Refuse(_, reply), Err(_)) if is_in_doubt => Err(node.refusal(reply)),

@@ -50,7 +50,7 @@ pub(super) async fn serve(
     match RawBody::take(&mut request, &node, caller, node.request_limits().json_max_bytes()).await {
         Ok(RawBody { bytes, held }) => {
             let answered = answer(node, method.clone(), caller, bytes, Some(held)).await;
-            answered.unwrap_or_else(|refusal| refused_as_json(method.refusal(refusal)))
+            answered.unwrap_or_else(|refusal| refused_as_json(method.row.refusal(refusal)))
         }
         Err(error) => error.into_response(),
     }

@@ -64,7 +64,7 @@ pub(super) async fn unary(
         Ok(Answered::Chunked(answer)) => {
             (with_trailers(long_reply::as_grpc_stream(*answer)), Some(ReplyShare::default()))
         }
-        Err(refusal) => return refused(method.refusal(refusal)),
+        Err(refusal) => return refused(method.row.refusal(refusal)),
     };
     let mut response = Response::new(body);
     // Reuse the request's header map for the response, to save an allocation.

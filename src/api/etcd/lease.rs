@@ -133,7 +133,9 @@ pub(super) async fn keep_alive(
     Ok(renewals.try_buffered(RENEWALS_MAX_COUNT).boxed())
 }
 
-async fn renew(node: &Node, caller: &Caller, id: i64) -> Result<u64, ApiError> {
+/// Renews a lease whose keys the caller may write. Returns its time to live in seconds, or 0 if it does not
+/// exist.
+pub(crate) async fn renew(node: &Node, caller: &Caller, id: i64) -> Result<u64, ApiError> {
     node.ensure_may_use_lease(caller, id).await?;
     Ok(node.service()?.leases.keep_alive(id).await?)
 }

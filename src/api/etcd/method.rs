@@ -54,15 +54,6 @@ pub(super) enum Handler {
     Streaming(Streaming),
 }
 
-impl Method {
-    /// Chooses the gRPC code for a request that was refused for lack of memory. If this method may write, the
-    /// code becomes `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would not tell the client that nothing was
-    /// written. Other refusals are returned unchanged.
-    pub(super) fn refusal(&self, refusal: ApiError) -> ApiError {
-        if self.row.may_write() { refusal.of_write() } else { refusal }
-    }
-}
-
 impl From<Answer> for Answered {
     fn from(answer: Answer) -> Self {
         if !answer.missing.is_empty() {

@@ -78,7 +78,7 @@ pub(super) fn reconsider(node: &Node, sender: &Credentials, refusal: ApiError) -
     let writes_at_most_once = !sender.row.may_write() || sender.row.effect == Effect::WritesKeys;
     // `anonymous.rs` reconsiders a login itself.
     let may_repeat =
-        sender.row.audience() != Audience::Login && writes_at_most_once && lacks_cluster(&refusal);
+        sender.row.audience() != Audience::Login && writes_at_most_once && gate::lacks_cluster(&refusal);
     if !sender.way.is_grpc() || !may_repeat {
         return refusal;
     }
@@ -87,9 +87,4 @@ pub(super) fn reconsider(node: &Node, sender: &Credentials, refusal: ApiError) -
         Verdict::Refuse(_, reply) if standing != Standing::CutOff => node.refusal(reply),
         _ => refusal,
     }
-}
-
-/// Like [`gate::lacks_cluster`], for the refusal of a call.
-pub(super) fn lacks_cluster(refusal: &ApiError) -> bool {
-    matches!(refusal, ApiError::Kv(error) if gate::lacks_cluster(error))
 }

@@ -226,11 +226,8 @@ fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
 async fn ensure_auth_is_staged(shared: &Shared, id: RestoreId) -> Result<(), ApiError> {
     let Some(service) = &shared.api.service else { return Ok(()) };
     service.state.catch_up().await?;
-    match service.replica.reader().has_restore_lost_auth(id).await {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(ApiError::CatalogLost { id }),
-        Err(error) => Err(KvError::Storage { reason: error.to_string() }.into()),
-    }
+    let has_lost_auth = service.replica.reader().has_restore_lost_auth(id).await?;
+    if has_lost_auth { Err(ApiError::CatalogLost { id }) } else { Ok(()) }
 }
 
 async fn run_step(

@@ -80,8 +80,7 @@ pub(crate) async fn renew(
 ) -> Result<Json<LeaseForm>, ApiError> {
     shared.ensure_writer(&caller)?;
     let id = lease_id(id)?;
-    shared.ensure_may_use_lease(&caller, id).await?;
-    match shared.service()?.leases.keep_alive(id).await? {
+    match lease::renew(&Node(shared), &caller, id).await? {
         0 => Err(KvError::LeaseNotFound.into()),
         ttl_s => Ok(Json(LeaseForm { lease: id.cast_unsigned(), ttl_s })),
     }

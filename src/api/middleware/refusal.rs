@@ -19,7 +19,7 @@ use crate::admission::body::drain_refused;
 use crate::auth::authenticate::Credentials;
 use crate::call_kind::Way;
 use crate::error::ApiError;
-use crate::error::etcd::{error_form, refused, refused_as_json};
+use crate::error::etcd::{error_form, refused, refused_as_json, with_reason};
 use crate::etcd::ended_login;
 
 /// Why a request does not reach its handler.
@@ -76,11 +76,9 @@ pub(super) fn response(error: ApiError, sender: &Credentials, is_grpc: bool) -> 
         _ => return error.into_response_as(is_grpc),
     });
     sender.trace.note_refusal(&refusal);
-    let mut status = Status::from(refusal);
+    let status = Status::from(refusal);
     if is_grpc {
-        let reason = error.to_string().parse().expect("these errors have fixed texts in ASCII");
-        status.metadata_mut().insert("aspen-reason", reason);
-        return refused(status.into());
+        return refused(with_reason(status, error.to_string()).into());
     }
     let mut body = error_form(&status);
     body["aspen"] = json!(error.form().error);
