@@ -378,12 +378,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let read = Cursor::new(first).chain(read);
     let of_connection = known.clone();
     let ending = known.ending.get_or_init(|| shutdown.child_token()).clone();
-    let limit = Arc::new(ResponseLimit {
-        connection: known.clone(),
-        is_http2,
-        count: AtomicUsize::new(0),
-        ending: ending.clone(),
-    });
+    let limit = Arc::new(ResponseLimit { connection: known.clone(), is_http2, count: AtomicUsize::new(0) });
     let service = service_fn(move |request: Request<Incoming>| {
         let answer = api.clone().answer(of_connection.clone(), request.map(Body::new));
         let limit = (!of_connection.authenticated.is_cancelled()).then(|| limit.clone());
@@ -412,7 +407,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         // cooperative budget can run out. The connection is last, so that it sends the responses that the
         // calls have just produced.
         biased;
-        () = expiry(&known, header_timeout, &ending) => {}
+        () = expiry(&known, header_timeout) => {}
         Some(()) = OptionFuture::from(rotating.map(|it| rotation::leave(&it.replica, &ending).boxed())) => {}
         () = running_calls => {}
         () = finish(connection, &ending) => {}

@@ -164,7 +164,7 @@ impl Rounds {
         let stored = runtime::blocking(move || Stored::read(&reader, &wanted)).await;
         let stored = stored.map_err(|error| Status::internal(error.to_string()))??;
         self.passwords.observe(declared, &stored.users);
-        let plan = plan::plan(declared, &stored, &self.passwords, self.members.all());
+        let plan = plan::plan(declared, &stored, &self.passwords, &self.members.others);
 
         if plan.is_idle() {
             self.api.access.note_ensured(declared);
@@ -211,7 +211,7 @@ impl Rounds {
         };
         replica.declarations.change(|own| own.users = (!declared.is_empty()).then_some(report));
         let named = |node_id: NodeId| node_id.named(replica.name_of(node_id).as_deref());
-        let mut found = findings::all(&named(self.own), &entries, plan, members.all(), named);
+        let mut found = findings::all(&named(self.own), &entries, plan, &members.others, named);
         found.extend(unrevoked(declared, stored, &members.answers, |item| members.declare(item), named));
         for Finding { severity, message, action, .. } in replica.findings.set(SOURCE, found) {
             if severity == Severity::Warning {

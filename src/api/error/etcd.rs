@@ -199,18 +199,8 @@ pub(crate) fn grpc_code(status: StatusCode) -> Code {
 
 /// A response extension that passes the gRPC code of a JSON error response to the metrics. A streamed
 /// response sets the code later, when the stream fails.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Deref)]
 pub(crate) struct GatewayCode(Arc<OnceLock<Code>>);
-
-impl GatewayCode {
-    pub(crate) fn set(&self, code: Code) {
-        self.0.get_or_init(|| code);
-    }
-
-    pub(crate) fn get(&self) -> Option<Code> {
-        self.0.get().copied()
-    }
-}
 
 /// The gRPC response for an error, which has a status and no body.
 pub(crate) fn refused(error: ApiError) -> Response {

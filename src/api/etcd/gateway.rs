@@ -125,7 +125,7 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory
     let responses = match first {
         Ok(Some(Err(refusal))) => {
             let status = Status::from(refusal);
-            code.set(status.code());
+            code.set(status.code()).ok();
             return (http_code(status.code()), head, format!("{}\n", stream_error_form(&status)))
                 .into_response();
         }
@@ -139,7 +139,7 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory
             Ok(Outgoing::Whole(message)) => json!({ "result": json::encode(&method.response, &message) }),
             Err(refusal) => {
                 let status = Status::from(refusal);
-                code.set(status.code());
+                code.set(status.code()).ok();
                 stream_error_form(&status)
             }
         };

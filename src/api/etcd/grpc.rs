@@ -106,8 +106,7 @@ pub(super) async fn streaming(
     // set it on a snapshot stream, which holds none of that memory and has its own timeout.
     let streamed = (!method.row.is_download).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(node.clone(), caller.credentials.clone(), request.into_body());
-    let checked = method.clone();
-    let requests = requests.map(move |message| calls::check_stream_message(&checked, message?)).boxed();
+    let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();
     match begin(node.clone(), caller, requests, call).boxed().await {
         Ok(responses) => (streamed, grpc_response(&node, responses)).into_response(),
         Err(refusal) => refused(refusal),

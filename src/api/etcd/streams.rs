@@ -1,6 +1,7 @@
 //! Starts the handler of a streaming call, and ends its stream if the node stops, loses its standing, or
 //! revokes the sender's token.
 
+use aspen_model::AuthError;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
@@ -43,9 +44,10 @@ async fn open(
 ) -> Result<Messages<Outgoing>, ApiError> {
     let place = node.await_stream_charge(&caller.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
     let caller = node.caller_with_leader(caller).await?;
-    let end = node.end_of_stream(&caller).map(move |error| {
+    let revocation = node.api.stopping.clone().run_until_cancelled_owned(node.revocation(&caller));
+    let end = revocation.map(move |revoked| {
         drop(place);
-        error.into()
+        revoked.map_or_else(ApiError::stopping, |()| AuthError::NotAdmitted.into())
     });
     let (trace, of_requests) = (caller.trace.clone(), caller.trace.clone());
     trace.note_stream();

@@ -152,7 +152,7 @@ impl Drop for CountedCall {
         if let Some(began) = self.began {
             self.method.seconds().record(began.elapsed());
         }
-        let code = self.gateway_code.as_ref().and_then(GatewayCode::get).or(self.code);
+        let code = self.gateway_code.as_ref().and_then(|code| code.get().copied()).or(self.code);
         self.method.handled(code.unwrap_or(Code::Cancelled)).increment(1);
     }
 }

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hyper::header::{CONNECTION, HeaderMap, HeaderValue};
-use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
 
@@ -22,8 +21,6 @@ pub(super) struct ResponseLimit {
     pub(super) connection: Arc<Connection>,
     pub(super) is_http2: bool,
     pub(super) count: AtomicUsize,
-    /// Cancelling this token closes an HTTP/2 connection gracefully.
-    pub(super) ending: CancellationToken,
 }
 
 impl ResponseLimit {
@@ -37,15 +34,14 @@ impl ResponseLimit {
             // next one.
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         } else if self.count.fetch_add(1, Ordering::Relaxed) >= UNAUTHENTICATED_ANSWERS_MAX_COUNT {
-            self.ending.cancel();
+            self.connection.end_gracefully();
         }
     }
 }
 
 /// Closes an HTTP/2 connection after `timeout` if it may not idle (see `Connection::try_keep`) or exceeds the
-/// node's connection limit. It does so by cancelling `ending`, so calls that were already sent are answered.
-/// Never returns.
-pub(super) async fn expiry(known: &Connection, timeout: Duration, ending: &CancellationToken) {
+/// node's connection limit. Calls that were already sent are answered. Never returns.
+pub(super) async fn expiry(known: &Connection, timeout: Duration) {
     tokio::time::sleep(timeout).await;
     // Extend the timeout while a health call, such as a load balancer's watch, is in progress. Such a call
     // needs no token, so it never authenticates its connection.
@@ -56,7 +52,7 @@ pub(super) async fn expiry(known: &Connection, timeout: Duration, ending: &Cance
     // prolong this wait.
     drop(known.login.acquire().await);
     if known.is_for_probe || !known.try_keep() {
-        ending.cancel();
+        known.end_gracefully();
     }
     std::future::pending::<()>().await;
 }

@@ -33,7 +33,7 @@ pub(super) type Others = BTreeMap<NodeId, Other>;
 
 pub(super) struct Members {
     path: PathBuf,
-    others: Others,
+    pub(super) others: Others,
     /// The answers of all members to the last poll. They are not saved, because a revocation needs new ones.
     pub(super) answers: Answers,
 }
@@ -45,10 +45,6 @@ impl Members {
         let others =
             runtime::blocking(move || serde_json::from_slice::<Others>(&fs::read(from).ok()?).ok()).await;
         Self { path, others: others.ok().flatten().unwrap_or_default(), answers: Answers::new() }
-    }
-
-    pub(super) fn all(&self) -> &Others {
-        &self.others
     }
 
     /// Whether another member declares `item`, and has answered the last poll.
