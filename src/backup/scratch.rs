@@ -20,6 +20,10 @@ use age::{Decryptor, Encryptor, Identity, Recipient, pq};
 
 use crate::error::Error;
 
+/// A longer record is corrupt. One record of an undo holds up to three values of a key, and a diff's holds
+/// two.
+const RECORD_MAX_BYTES: usize = 4 * aspen_model::limits::ENTRY_MAX_BYTES;
+
 /// The default directory for large temporary files. `/tmp` is avoided because it is often held in memory.
 const LARGE_TEMPORARY_DIRECTORY: &str = "/var/tmp";
 
@@ -189,7 +193,7 @@ impl RunReader {
     }
 
     fn read(&mut self, length: u32) -> io::Result<Vec<u8>> {
-        if length as usize > aspen_model::limits::ENTRY_MAX_BYTES {
+        if length as usize > RECORD_MAX_BYTES {
             return Err(corrupt());
         }
         let mut bytes = vec![0; length as usize];
@@ -210,6 +214,14 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
+
+    #[test]
+    fn record_with_three_of_the_largest_values_is_read_back() {
+        let row = vec![7; 3 * aspen_model::limits::REQUEST_CEILING_BYTES];
+        let mut writer = Scratch::plain().unwrap().create().unwrap();
+        writer.push(b"key", &row).unwrap();
+        assert!(writer.finish().unwrap().open().unwrap().pop().unwrap().unwrap().1 == row);
+    }
 
     #[test]
     fn temporary_files_have_no_name_hide_an_encrypted_chain_and_detect_corruption() {
