@@ -264,7 +264,7 @@ fn judge_refusal(address: &Address, error: ErrorBody) -> RetryDecision {
     }
 }
 
-fn not_understood(address: &Address, status: StatusCode, reason: String) -> ClientError {
+pub(super) fn not_understood(address: &Address, status: StatusCode, reason: String) -> ClientError {
     ClientError::NotUnderstood {
         address: address.clone(),
         status: status.as_u16(),

@@ -12,12 +12,13 @@ use aspen_model::json::{ChangesForm, Encoding, ErrorForm};
 use aspen_model::{Event, KeyRange, Revision};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use hyper::Method;
 use hyper::body::Incoming;
+use hyper::{Method, StatusCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::request::{Call, Repeat};
+use crate::retry::not_understood;
 use crate::{Address, ClientError, KvClient};
 
 /// The task stops reading once the buffered changes take this much memory. The last revision that it has read
@@ -108,16 +109,6 @@ pub(super) struct Feed {
     pub(super) state: watch::Sender<State>,
 }
 
-/// A parsed message from the member that serves the watch.
-enum Message {
-    Seen(Revision),
-    Changes(Changes),
-    Error(Box<ErrorForm>),
-    /// An event whose changes cannot be decoded. It causes an error, because skipping it would lose changes
-    /// silently.
-    Invalid,
-}
-
 impl Feed {
     /// Fills the buffer. It continues through outages, and returns after any other failure.
     pub(super) async fn run(self) {
@@ -194,37 +185,45 @@ impl Feed {
             input.extend_from_slice(&frame.into_data().unwrap_or_default());
             while let Some(end) = input[searched..].windows(2).position(|end| end == b"\n\n") {
                 let event = input.split_to(std::mem::take(&mut searched) + end + 2);
-                parse(&event).into_iter().try_for_each(|message| self.accept(&address, message))?;
+                self.accept(&address, &event)?;
                 self.until(|state| !state.is_full()).await;
             }
         }
     }
 
-    fn accept(&self, address: &Address, message: Message) -> Result<(), ClientError> {
-        match message {
-            Message::Changes(mut changes) => {
-                changes.events.retain(|event| self.range.contains(event.key()));
-                if !changes.events.is_empty() {
-                    self.state.send_modify(|state| state.push(changes));
-                }
+    /// Takes in one server-sent event of the stream from `address`.
+    fn accept(&self, address: &Address, event: &[u8]) -> Result<(), ClientError> {
+        let mut id = None;
+        let mut data = Vec::new();
+        let mut is_error = false;
+        for line in event.split(|byte| *byte == b'\n') {
+            if let Some(value) = line.strip_prefix(ID) {
+                id = str::from_utf8(value.trim_ascii()).ok().and_then(|id| id.parse().ok()).map(Revision);
+            } else if let Some(value) = line.strip_prefix(DATA) {
+                data.extend_from_slice(value.trim_ascii());
+            } else if let Some(value) = line.strip_prefix(KIND) {
+                is_error = value.trim_ascii() == b"error";
             }
-            Message::Seen(revision) => {
-                self.state.send_modify(|state| state.received = state.received.max(Some(revision)));
-            }
-            Message::Error(form) => {
+        }
+        if is_error {
+            if let Ok(form) = serde_json::from_slice::<ErrorForm>(&data) {
                 let (error, address) = (Box::new(form.error), address.clone());
                 return Err(ClientError::Refused { error, address, outcome_unknown: None });
             }
-            Message::Invalid => {
-                let (address, reason) =
-                    (address.clone(), "an event of the watch cannot be decoded".to_owned());
-                return Err(ClientError::NotUnderstood {
-                    address,
-                    status: 200,
-                    reason,
-                    outcome_unknown: None,
-                });
+        } else if let Ok(form) = serde_json::from_slice::<ChangesForm>(&data)
+            && let Ok(mut events) = form.events(Encoding::Base64)
+        {
+            events.retain(|event| self.range.contains(event.key()));
+            if !events.is_empty() {
+                self.state.send_modify(|state| state.push(Changes::new(Revision(form.revision), events)));
             }
+        } else if id.is_some() && !data.is_empty() {
+            // Skipping this event would lose changes silently.
+            let reason = "an event of the watch cannot be decoded".to_owned();
+            return Err(not_understood(address, StatusCode::OK, reason));
+        }
+        if id.is_some() {
+            self.state.send_modify(|state| state.received = state.received.max(id));
         }
         Ok(())
     }
@@ -232,32 +231,4 @@ impl Feed {
     async fn until(&self, condition: impl Fn(&State) -> bool) {
         self.state.subscribe().wait_for(condition).await.map(drop).expect("the feed is a sender");
     }
-}
-
-/// Parses one server-sent event of the watch stream into messages.
-fn parse(event: &[u8]) -> Vec<Message> {
-    let mut messages = Vec::new();
-    let mut id = None;
-    let mut data = Vec::new();
-    let mut is_error = false;
-    for line in event.split(|byte| *byte == b'\n') {
-        if let Some(value) = line.strip_prefix(ID) {
-            id = std::str::from_utf8(value.trim_ascii()).ok().and_then(|id| id.parse().ok()).map(Revision);
-        } else if let Some(value) = line.strip_prefix(DATA) {
-            data.extend_from_slice(value.trim_ascii());
-        } else if let Some(value) = line.strip_prefix(KIND) {
-            is_error = value.trim_ascii() == b"error";
-        }
-    }
-    if is_error {
-        messages.extend(serde_json::from_slice(&data).ok().map(|form| Message::Error(Box::new(form))));
-    } else if let Ok(form) = serde_json::from_slice::<ChangesForm>(&data)
-        && let Ok(events) = form.events(Encoding::Base64)
-    {
-        messages.push(Message::Changes(Changes { revision: Revision(form.revision), events }));
-    } else if id.is_some() && !data.is_empty() {
-        messages.push(Message::Invalid);
-    }
-    messages.extend(id.map(Message::Seen));
-    messages
 }
