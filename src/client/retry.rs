@@ -159,12 +159,13 @@ fn judge_with(
     address: &Address,
     attempt: Attempt,
 ) -> RetryDecision {
-    let again = |cause, reason, unsure| {
-        RetryDecision::Again(Again { error: None, reason, cause, leader: None, unsure })
+    let unparsable = |status, error: serde_json::Error, unsure| RetryDecision::Fail {
+        error: not_understood(address, status, ParseError::from(error).to_string()),
+        unsure,
     };
     let (status, body) = match attempt {
-        Attempt::NotSent { cause, reason } => return again(cause, reason, false),
-        Attempt::NoAnswer { cause, reason } => return again(cause, reason, true),
+        Attempt::NotSent { cause, reason } => return unanswered(cause, reason, false),
+        Attempt::NoAnswer { cause, reason } => return unanswered(cause, reason, true),
         Attempt::OtherCluster { mismatch, status, body } => {
             return judge_other_cluster(address, mismatch, status, &body);
         }
@@ -175,10 +176,7 @@ fn judge_with(
     if status.is_success() || (also_answer == Some(status) && refusal.is_err()) {
         return match decode(&body) {
             Ok(reply) => RetryDecision::Done(reply),
-            Err(error) => RetryDecision::Fail {
-                error: not_understood(address, status, ParseError::from(error).to_string()),
-                unsure: true,
-            },
+            Err(error) => unparsable(status, error, true),
         };
     }
     match refusal {
@@ -190,10 +188,7 @@ fn judge_with(
             let error = Some(not_understood(address, status, reason.clone()));
             RetryDecision::Again(Again { error, reason, cause: Unreached::Other, leader: None, unsure: true })
         }
-        Err(error) => RetryDecision::Fail {
-            error: not_understood(address, status, ParseError::from(error).to_string()),
-            unsure: false,
-        },
+        Err(error) => unparsable(status, error, false),
     }
 }
 
@@ -214,13 +209,7 @@ pub(super) fn judge_membership(_: Option<StatusCode>, address: &Address, attempt
     {
         return RetryDecision::Done(Box::new(address.clone()));
     }
-    RetryDecision::Again(Again {
-        error: None,
-        reason: "no member answers".to_owned(),
-        cause: Unreached::Other,
-        leader: None,
-        unsure: false,
-    })
+    unanswered(Unreached::Other, "no member answers".to_owned(), false)
 }
 
 /// Handles a response from a node of the wrong cluster. The attempt always counts as failed, and may be
@@ -232,10 +221,9 @@ fn judge_other_cluster(
     status: StatusCode,
     body: &[u8],
 ) -> RetryDecision {
-    let refusal = serde_json::from_slice::<ErrorForm>(body).ok();
-    let unsure = match refusal.map(|form| judge_refusal(address, form.error)) {
-        Some(RetryDecision::Fail { unsure, .. } | RetryDecision::Again(Again { unsure, .. })) => unsure,
-        Some(RetryDecision::Done(_)) | None => status.is_success() || status.is_server_error(),
+    let unsure = match serde_json::from_slice::<ErrorForm>(body) {
+        Ok(form) => UNCERTAIN.contains(&form.error.code.as_str()),
+        Err(_) => status.is_success() || status.is_server_error(),
     };
     let ClusterMismatch { asked, found, is_remembered } = mismatch;
     let error = ClientError::OtherCluster {
@@ -262,6 +250,11 @@ fn judge_refusal(address: &Address, error: ErrorBody) -> RetryDecision {
     } else {
         RetryDecision::Fail { error, unsure: false }
     }
+}
+
+/// The decision after an attempt that no node has answered.
+fn unanswered(cause: Unreached, reason: String, unsure: bool) -> RetryDecision {
+    RetryDecision::Again(Again { error: None, reason, cause, leader: None, unsure })
 }
 
 pub(super) fn not_understood(address: &Address, status: StatusCode, reason: String) -> ClientError {

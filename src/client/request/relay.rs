@@ -84,12 +84,10 @@ fn repeat_of(method: &Method, path: &str) -> Repeat {
 /// expired login stays an error, so that the client logs in again.
 fn judge_relayed(_: Option<StatusCode>, address: &Address, attempt: Attempt) -> RetryDecision {
     let done = |response: Relayed| RetryDecision::Done(Box::new(response));
-    let (attempt, answer) = match attempt {
+    let answer = match attempt {
         Attempt::Opened(response) => return done((*response).map(Either::Left)),
-        Attempt::Answered { status, body } => {
-            (Attempt::Answered { status, body: body.clone() }, Some((status, body)))
-        }
-        attempt => (attempt, None),
+        Attempt::Answered { status, ref body } => Some((status, body.clone())),
+        _ => None,
     };
     match (judge::<IgnoredAny>(None, address, attempt), answer) {
         (RetryDecision::Done(_), _) => unreachable!("a success opens the stream"),
