@@ -4,9 +4,11 @@
 //! if the response is a definite refusal. In every other case, it may have.
 
 use std::any::Any;
+use std::time::Duration;
 
 use aspen_model::code;
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
+use backon::ExponentialBuilder;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
@@ -141,6 +143,11 @@ impl Again {
     pub(super) fn is_from_other_cluster(&self) -> bool {
         matches!(self.error, Some(ClientError::OtherCluster { .. }))
     }
+}
+
+/// Describes an endless sequence of pauses, which double from `min` to `max` before jitter is added.
+pub(super) fn backoff(min: Duration, max: Duration) -> ExponentialBuilder {
+    ExponentialBuilder::new().with_min_delay(min).with_max_delay(max).with_jitter().without_max_times()
 }
 
 /// Decides what follows an attempt. The reply is an `R`. `also_answer` is an error status whose body is

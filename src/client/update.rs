@@ -7,11 +7,12 @@
 use std::time::Duration;
 
 use aspen_model::KeyValue;
-use backon::{BackoffBuilder, ExponentialBuilder};
+use backon::BackoffBuilder;
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::request::Deadline;
+use super::retry::backoff;
 use super::txn::{self, Txn};
 use super::{ClientError, KvClient};
 
@@ -78,7 +79,9 @@ impl KvClient {
     ) -> Result<Result<KeyValue, E>, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let deadline = Deadline::after(self.inner.timeout);
-        let mut pauses = pauses();
+        // The default seed is a constant, with which writers that have collided would collide again.
+        let seed = Uuid::new_v4().as_u64_pair().1;
+        let mut pauses = backoff(BACKOFF_MIN, BACKOFF_MAX).with_jitter_seed(seed).build();
         while !deadline.has_passed() {
             let old = self.get(&key).await?;
             let value = match change(old.as_ref().map(|kv| &*kv.value)) {
@@ -106,15 +109,4 @@ impl KvClient {
             KeyValue { create_revision, mod_revision: reply.revision, version: kv.version + 1, ..kv };
         Ok(reply.succeeded().then_some(written))
     }
-}
-
-fn pauses() -> impl Iterator<Item = Duration> {
-    ExponentialBuilder::new()
-        .with_min_delay(BACKOFF_MIN)
-        .with_max_delay(BACKOFF_MAX)
-        .with_jitter()
-        // The default seed is a constant, with which writers that have collided would collide again.
-        .with_jitter_seed(Uuid::new_v4().as_u64_pair().1)
-        .without_max_times()
-        .build()
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use aspen_model::json::ErrorBody;
 use aspen_model::{KvError, code};
-use backon::{BackoffBuilder, ExponentialBuilder};
+use backon::BackoffBuilder;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -29,16 +29,16 @@ use tokio::time::Instant;
 
 use super::{ABSENT_TIMEOUT_MS, Call, Deadline, Http, Needs, Pending, Pool, Repeat, RetryBudget};
 use crate::retry::{
-    Again, AnyReply, Judge, RetryDecision, RetryOutlook, downcast, judge_membership, judge_stream,
+    Again, AnyReply, Judge, RetryDecision, RetryOutlook, backoff, downcast, judge_membership, judge_stream,
 };
 use crate::unreached::Unreached;
 use crate::{Address, ClientError, Effect};
 
-/// Pause after the first round over all addresses. It doubles with each round, up to `BACKOFF_MAX_MS`.
-const BACKOFF_MIN_MS: u64 = 20;
+/// Pause after the first round over all addresses. It doubles with each round, up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
 /// Longest pause between two rounds, before jitter is added.
-const BACKOFF_MAX_MS: u64 = 1_000;
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// A write starts no further round with less than this time left. Its deadline could cut that attempt off,
 /// and a write that all members have refused would then end with an unknown outcome. A short timeout lowers
@@ -251,7 +251,7 @@ impl Http {
             self.writes.send_modify(|writes| writes.begun += 1);
         }
         let mut progress = Progress::default();
-        let mut pauses = pauses();
+        let mut pauses = backoff(BACKOFF_MIN, BACKOFF_MAX).build();
         loop {
             if let Some(outcome) = self.round(call, judge, &mut progress).await {
                 if is_write && outcome.is_ok() {
@@ -453,14 +453,4 @@ fn probe_for(call: &Call) -> Call {
     let call =
         Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout));
     Call { is_local: true, ..call }
-}
-
-/// Returns an endless sequence of pauses between passes over the addresses: exponential backoff with jitter.
-fn pauses() -> impl Iterator<Item = Duration> {
-    ExponentialBuilder::new()
-        .with_min_delay(Duration::from_millis(BACKOFF_MIN_MS))
-        .with_max_delay(Duration::from_millis(BACKOFF_MAX_MS))
-        .with_jitter()
-        .without_max_times()
-        .build()
 }
