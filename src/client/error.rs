@@ -102,11 +102,12 @@ pub enum ClientError {
     },
     /// A node of another cluster answered, and no node of the client's cluster served the request.
     #[error(
-        "{address} belongs to cluster {found}, but {}{asked}{}{}{}",
+        "{address} belongs to cluster {found}, but {}{asked}{}{}{}{}",
         if *.is_remembered { "previously belonged to cluster " } else { "this client expects cluster " },
         if .found.is_related_to(*.asked) { "; one of these clusters was recovered from the other" } else { "" },
-        and(.elsewhere.as_deref()),
-        unknown_in_either(*.outcome_unknown)
+        .elsewhere.as_deref().map_or_default(|failure| format!("; {failure}")),
+        unknown(*.outcome_unknown),
+        if .outcome_unknown.is_some() { " in either cluster" } else { "" }
     )]
     #[non_exhaustive]
     OtherCluster {
@@ -420,15 +421,6 @@ impl ClientError {
         matches!(self, Self::OtherCluster { asked, found, .. } if found.is_related_to(*asked))
     }
 
-    /// If this error says that another cluster answered, adds `failure`: the reason why a different address
-    /// gave no answer at all.
-    pub(super) fn with_failure_elsewhere(mut self, failure: &Option<String>) -> Self {
-        if let Self::OtherCluster { elsewhere, .. } = &mut self {
-            elsewhere.clone_from(failure);
-        }
-        self
-    }
-
     /// Sets this error's `outcome_unknown`, which says what the request may have changed. Errors without that
     /// field are returned unchanged.
     pub(super) fn with_outcome(mut self, unknown: Option<Effect>) -> Self {
@@ -455,18 +447,6 @@ fn conflict(expected: i64, found: i64) -> String {
         (_, 0) => format!("does not exist, but was expected at revision {expected}"),
         _ => format!("was last changed at revision {found}, but was expected at revision {expected}"),
     }
-}
-
-fn unknown_in_either(outcome_unknown: Option<Effect>) -> &'static str {
-    if outcome_unknown.is_some() {
-        "; the request may or may not have taken effect in either cluster"
-    } else {
-        ""
-    }
-}
-
-fn and(elsewhere: Option<&str>) -> String {
-    elsewhere.map(|elsewhere| format!("; {elsewhere}")).unwrap_or_default()
 }
 
 fn unknown(outcome_unknown: Option<Effect>) -> &'static str {

@@ -181,14 +181,14 @@ impl Progress {
         let reasons = self.reasons();
         let each: Vec<_> =
             reasons.iter().map(|(reason, addresses)| format!("{addresses}: {reason}")).collect();
-        let elsewhere = (!each.is_empty()).then(|| each.join("; "));
         let reason = match &reasons[..] {
             [(only, _)] => format!("{only}{doubted}"),
             _ => format!("{}{doubted}", each.join("; ")),
         };
-        let refusal = self.last_refusal.take();
-        let reported =
-            refusal.or_else(|| Some(self.last_mismatch.take()?.with_failure_elsewhere(&elsewhere)));
+        if let Some(ClientError::OtherCluster { elsewhere, .. }) = &mut self.last_mismatch {
+            *elsewhere = (!each.is_empty()).then(|| each.join("; "));
+        }
+        let reported = self.last_refusal.take().or_else(|| self.last_mismatch.take());
         let waited_ms = call.deadline.waited_ms();
         let mut error = reported.unwrap_or_else(|| ClientError::Unreachable {
             tried: self.tried.clone(),
