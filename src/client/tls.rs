@@ -23,19 +23,30 @@ use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::SingleCertAndKey;
 use rustls::{AlertDescription, ClientConfig};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 pub use self::ca_file::CaFile;
 use self::pinned::PinnedCertificate;
+pub use self::possession::identity;
 use crate::Address;
 pub use crate::resolver::RotatingResolver;
 
 /// Timeout for connecting to one address. After this long, trying the next address is more promising than
 /// waiting.
 pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
+
+/// The alerts with which a node refuses the client's certificate.
+const REFUSAL_ALERTS: [AlertDescription; 7] = [
+    AlertDescription::BadCertificate,
+    AlertDescription::CertificateExpired,
+    AlertDescription::CertificateRequired,
+    AlertDescription::CertificateUnknown,
+    AlertDescription::DecryptError,
+    AlertDescription::UnknownCA,
+    AlertDescription::UnsupportedCertificate,
+];
 
 /// Returns the TLS cryptography provider. Both this client and the node's client port use it.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -113,43 +124,13 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
     pem::read(path)?.into_iter().next().ok_or_else(|| TlsFileError::of_pem(path, "unencrypted private key"))
 }
 
-/// Combines a certificate chain from [`read_certificates`] and its private key into a TLS identity. Unlike
-/// rustls's own check, this accepts X.509 version 1 and any extension.
-///
-/// # Errors
-///
-/// If the key does not match the certificate, or either is malformed. [`TlsFileError::of_pair`] turns the
-/// error into one that names the faulty file.
-pub fn identity(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<Arc<SingleCertAndKey>, rustls::Error> {
-    possession::pair(chain, key, &provider())
-}
-
 /// Whether the error shows that a node refused the client's certificate. If so, the node has not read the
 /// request, although with TLS 1.3 the client may already have sent it.
 pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
-    use AlertDescription::{
-        BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, DecryptError, UnknownCA,
-        UnsupportedCertificate,
-    };
     let causes = std::iter::successors(Some(error), |error| (*error).source());
-    causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref()).any(
-        |error| {
-            let rustls::Error::AlertReceived(alert) = error else { return false };
-            [
-                BadCertificate,
-                CertificateExpired,
-                CertificateRequired,
-                CertificateUnknown,
-                DecryptError,
-                UnknownCA,
-                UnsupportedCertificate,
-            ]
-            .contains(alert)
-        },
-    )
+    causes
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref())
+        .any(|error| matches!(error, rustls::Error::AlertReceived(alert) if REFUSAL_ALERTS.contains(alert)))
 }
 
 /// Opens TCP connections to nodes, with TLS for `https://` addresses.

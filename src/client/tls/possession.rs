@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -17,14 +17,19 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, InconsistentKeys};
 use webpki::RawPublicKeyEntity;
 use x509_parser::parse_x509_certificate;
 
-/// Combines a certificate chain and a private key for rustls. Fails if the key does not belong to the chain's
-/// first certificate.
-pub(super) fn pair(
+/// Combines a certificate chain from [`read_certificates`](super::read_certificates) and its private key into
+/// a TLS identity. Unlike rustls's own check, this accepts X.509 version 1 and any extension.
+///
+/// # Errors
+///
+/// If the key does not match the certificate, or either is malformed.
+/// [`TlsFileError::of_pair`](super::TlsFileError::of_pair) turns the error into one that names the faulty
+/// file.
+pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    provider: &CryptoProvider,
 ) -> Result<Arc<SingleCertAndKey>, Error> {
-    let pair = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
+    let pair = CertifiedKey::new(chain, super::provider().key_provider.load_private_key(key)?);
     let certified = public_key(pair.end_entity_cert()?)?;
     if pair.key.public_key().is_some_and(|own| own != certified) {
         return Err(InconsistentKeys::KeyMismatch.into());
