@@ -193,10 +193,8 @@ impl Environment {
 
     /// The path of the user's contexts, or `None` if there is no home directory. The file need not exist.
     pub fn contexts_file(&self) -> Option<PathBuf> {
-        let absolute = |variable| Some(PathBuf::from(self.get(variable)?)).filter(|path| path.is_absolute());
-        let directory = absolute("XDG_CONFIG_HOME")
-            .or_else(|| Some(absolute(crate::system::HOME_VARIABLE)?.join(".config")))?;
-        Some(directory.join("aspen/contexts.json"))
+        let (named, home) = (self.get("XDG_CONFIG_HOME"), self.get(crate::system::HOME_VARIABLE));
+        Some(home::xdg_dir(named.cloned(), home.cloned(), ".config")?.join("aspen/contexts.json"))
     }
 
     /// Reads the user's contexts.

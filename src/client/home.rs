@@ -3,6 +3,7 @@
 //!
 //! It also creates files for the home directory. They stay its user's, even if root writes them under `sudo`.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,13 @@ pub fn expand(path: PathBuf) -> PathBuf {
     }
 }
 
+/// Returns an XDG base directory: `named`, which is the value of its variable, or else `default` in `home`.
+/// A value counts only if it is an absolute path.
+pub(crate) fn xdg_dir(named: Option<OsString>, home: Option<OsString>, default: &str) -> Option<PathBuf> {
+    let absolute = |path: OsString| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
+    named.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(default)))
+}
+
 /// Creates the missing directories of `path` with mode 0700. Each gets the owner of its parent, if this user
 /// may give it away.
 #[doc(hidden)]
@@ -49,5 +57,23 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 pub fn keep_owner(file: &File, path: &Path) {
     if let Some(owner) = path.ancestors().find_map(|path| path.metadata().ok()) {
         system::give_away(file, &owner);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directory_follows_the_environment() {
+        let of = |named: Option<&str>, home: Option<&str>| {
+            xdg_dir(named.map(OsString::from), home.map(OsString::from), ".local/state")
+        };
+        assert_eq!(of(Some("/state"), Some("/home/a")), Some("/state".into()));
+        for unusable in [None, Some(""), Some("relative")] {
+            let below_home = Some("/home/a/.local/state".into());
+            assert_eq!(of(unusable, Some("/home/a")), below_home, "{unusable:?}");
+        }
+        assert_eq!(of(None, None), None);
     }
 }

@@ -10,7 +10,6 @@
 //! unreadable or malformed means that no cluster is known at its address.
 
 use std::env;
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -82,14 +81,8 @@ fn write_synced(path: &Path, cluster_id: ClusterId) -> io::Result<()> {
 /// `$HOME/.local/state/aspen`. Returns `None` if neither variable holds an absolute path. On Windows,
 /// `USERPROFILE` takes the place of `HOME`.
 pub fn state_home() -> Option<PathBuf> {
-    state_home_of(env::var_os("XDG_STATE_HOME"), env::var_os(system::HOME_VARIABLE))
-}
-
-fn state_home_of(state_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
-    let absolute = |path: OsString| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
-    let state_home =
-        state_home.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(".local/state")))?;
-    Some(state_home.join("aspen"))
+    let (named, home) = (env::var_os("XDG_STATE_HOME"), env::var_os(system::HOME_VARIABLE));
+    Some(home::xdg_dir(named, home, ".local/state")?.join("aspen"))
 }
 
 #[cfg(test)]
@@ -134,18 +127,5 @@ mod tests {
         let below_a_file = KnownClusters::in_dir(known.file_of(&address()).join("clusters"));
         assert!(below_a_file.note(&address(), ClusterId::random()).is_err());
         assert_eq!(below_a_file.at(&address()), None);
-    }
-
-    #[test]
-    fn the_directory_follows_the_environment() {
-        let of = |state_home: Option<&str>, home: Option<&str>| {
-            state_home_of(state_home.map(OsString::from), home.map(OsString::from))
-        };
-        assert_eq!(of(Some("/state"), Some("/home/a")), Some("/state/aspen".into()));
-        for unusable in [None, Some(""), Some("relative")] {
-            let below_home = Some("/home/a/.local/state/aspen".into());
-            assert_eq!(of(unusable, Some("/home/a")), below_home, "{unusable:?}");
-        }
-        assert_eq!(of(None, None), None);
     }
 }

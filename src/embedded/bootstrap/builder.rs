@@ -100,9 +100,7 @@ impl Builder {
     ///
     /// If a setting is invalid, the directory or a port is in use, or the node fails while it starts.
     pub async fn start(mut self) -> Result<BootstrapHandle, Error> {
-        if let Some(dir) = self.data_dir.take() {
-            self.set_data_dir_first(dir)?;
-        }
+        self.move_data_dir_to_settings()?;
         let mut settings = self.load()?;
         let mut own_dir = None;
         if settings.origin("data_dir") == Origin::Default {
@@ -124,9 +122,7 @@ impl Builder {
     /// Loads the settings for a reload of the node in `data_dir`. That is also the directory of a lone node
     /// in memory, for which the program names none.
     pub(super) fn load_again(mut self, data_dir: &Path) -> Result<Loaded, Error> {
-        if let Some(dir) = self.data_dir.take() {
-            self.set_data_dir_first(dir)?;
-        }
+        self.move_data_dir_to_settings()?;
         if self.load()?.origin("data_dir") == Origin::Default {
             self.set_data_dir_first(data_dir.to_owned())?;
         }
@@ -136,9 +132,7 @@ impl Builder {
     /// Returns the settings that the operator's commands use. It creates no temporary directory.
     #[cfg(feature = "commands")]
     pub(super) fn into_config(mut self) -> Result<aspen_node::config::Config, Error> {
-        if let Some(dir) = self.data_dir.take() {
-            self.set_data_dir_first(dir)?;
-        }
+        self.move_data_dir_to_settings()?;
         self.settings.load_for_command().map_err(|error| Error::new(ErrorKind::InvalidSettings, error))
     }
 
@@ -147,6 +141,10 @@ impl Builder {
     pub(super) fn with_only_directory(&self) -> Option<Self> {
         let set = self.settings.values.iter().rfind(|(name, _)| name == "data_dir");
         set.map(|(_, dir)| PathBuf::from(dir)).or_else(|| self.data_dir.clone()).map(Self::on_disk)
+    }
+
+    fn move_data_dir_to_settings(&mut self) -> Result<(), Error> {
+        self.data_dir.take().map_or(Ok(()), |dir| self.set_data_dir_first(dir))
     }
 
     fn set_data_dir_first(&mut self, dir: PathBuf) -> Result<(), Error> {
