@@ -72,10 +72,9 @@ impl BackupBody {
     /// [`ClientError::BrokenOff`].
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, ClientError> {
         let broken_off = |reason| ClientError::BrokenOff { address: self.address.clone(), reason };
-        let timeout_ms = CHUNK_TIMEOUT_MS;
         loop {
             let frame = self.wait.limit(self.body.frame()).await;
-            match frame.ok_or_else(|| broken_off(format!("no data arrived for {timeout_ms} ms")))? {
+            match frame.ok_or_else(|| broken_off(format!("no data arrived for {CHUNK_TIMEOUT_MS} ms")))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(broken_off(with_causes(&error))),
                 Some(Ok(frame)) => {

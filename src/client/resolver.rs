@@ -1,6 +1,5 @@
 //! Resolves a name that stands for several members, such as the one name of a cluster.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;

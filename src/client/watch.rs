@@ -10,7 +10,6 @@ use std::fmt;
 use std::time::Duration;
 
 use aspen_model::{Event, EventType, KeyRange, KvError, RangeRequest, Revision, limits};
-use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::future::OptionFuture;
 use futures::{Stream, StreamExt, stream};
@@ -53,8 +52,6 @@ const SENT_KEY_MAX_BYTES: usize = limits::KEY_MAX_BYTES + 1;
 /// ```
 pub struct Watch {
     feed: Feed,
-    /// A key that the caller may read, because it is watched.
-    key: Bytes,
     /// The revision up to which all changes have been returned to the caller.
     seen: Option<Revision>,
     was_awaited: bool,
@@ -138,7 +135,7 @@ impl KvClient {
         if Handle::try_current().is_ok() {
             task.spawn(Box::pin(feed.clone().run()));
         }
-        Ok(Watch { feed, key: range.key.clone(), seen, was_awaited: false, is_waiting: false, task })
+        Ok(Watch { feed, seen, was_awaited: false, is_waiting: false, task })
     }
 }
 
@@ -191,7 +188,8 @@ impl Watch {
     #[doc(hidden)]
     pub fn leave_lagging_member(&self) -> impl Future<Output = ()> + Send + Unpin + use<> {
         let feed = self.feed.clone();
-        let request = RangeRequest { keys_only: true, ..RangeRequest::get(&self.key) };
+        // The caller may read this key, because it is watched.
+        let request = RangeRequest { keys_only: true, ..RangeRequest::get(&feed.range.key) };
         Box::pin(async move {
             let mut due = None;
             loop {

@@ -89,7 +89,7 @@ impl Cluster {
             return Err(Error::new(ErrorKind::InvalidSettings, "a cluster needs at least one member"));
         }
         open_files::raise_limit();
-        let dir = PrivateDir::create()?.remove_on_drop();
+        let dir = RemoveOnDrop(PrivateDir::create()?);
         let (builders, mut peers): (Vec<_>, Vec<_>) =
             (1..=count).map(|id| declare(&dir.0, NodeId(id))).collect::<Result<_, _>>()?;
         let mut members = Vec::new();

@@ -8,7 +8,7 @@ use aspen_node::config::{Loaded, Origin, ProgramSettings};
 use super::error::{Error, ErrorKind};
 use super::handle::BootstrapHandle;
 use super::life::Life;
-use super::private_dir::PrivateDir;
+use super::private_dir::{PrivateDir, RemoveOnDrop};
 
 /// The settings of a node that is about to start.
 ///
@@ -108,7 +108,7 @@ impl Builder {
             self.set_data_dir_first(dir.path().to_owned())?;
             settings = self.load()?;
             self.within = Some(dir.clone());
-            own_dir = Some(dir.remove_on_drop());
+            own_dir = Some(RemoveOnDrop(dir));
         }
         settings.config.is_disposable = self.within.is_some();
         for warning in settings.config.warnings() {

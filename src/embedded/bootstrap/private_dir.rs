@@ -39,10 +39,6 @@ impl PrivateDir {
     pub(crate) fn path(&self) -> &Path {
         self.0.path()
     }
-
-    pub(crate) fn remove_on_drop(self: Arc<Self>) -> RemoveOnDrop {
-        RemoveOnDrop(self)
-    }
 }
 
 impl RemoveOnDrop {
