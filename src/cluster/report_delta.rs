@@ -9,7 +9,7 @@
 //! The caller gets the exact text of a report that was made for its call. No lost or concurrent call can
 //! change that.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use serde::{Deserialize, Serialize};
 
@@ -75,9 +75,8 @@ impl Encoder {
         let edits = edits(&self.base.text, &text)
             .filter(|edits| edits.len() <= EDITS_MAX_COUNT && self.use_count <= BASE_USES_MAX_COUNT);
         if edits.is_none() {
-            let mut hasher = DefaultHasher::new();
-            text.hash(&mut hasher);
-            *self = Self { base: Base { id: hasher.finish(), text }, use_count: 0 };
+            let id = BuildHasherDefault::<DefaultHasher>::new().hash_one(&text);
+            *self = Self { base: Base { id, text }, use_count: 0 };
         }
         Delta((known != Some(self.base.id)).then(|| self.base.clone()), edits.unwrap_or_default())
     }

@@ -286,11 +286,9 @@ pub(super) fn error_message(text: &str) -> String {
 /// Returns the message of the error's innermost cause. Unlike the outer message, it does not contain the
 /// node's address, which the caller adds itself.
 fn root_cause(error: &reqwest::Error) -> String {
-    let mut cause = std::error::Error::source(error);
-    let mut last = if error.is_timeout() { "timed out".to_owned() } else { error.to_string() };
-    while let Some(error) = cause {
-        last = error.to_string();
-        cause = error.source();
+    match std::iter::successors(std::error::Error::source(error), |&cause| cause.source()).last() {
+        Some(cause) => cause.to_string(),
+        None if error.is_timeout() => "timed out".to_owned(),
+        None => error.to_string(),
     }
-    last
 }

@@ -110,17 +110,14 @@ impl HiqliteStore {
 
     async fn read_page(&self, request: &RangeRequest) -> Result<ReadReply, KvError> {
         let deadline = deadline();
-        let wanted: Vec<Wanted> = Span::of(&request.range())
-            .map(|span| Wanted {
-                span,
-                rows_max_count: evaluate::page_keys(request),
-                bytes_max: limits::RANGE_MAX_BYTES,
-                keys_only: request.keys_only,
-            })
-            .into_iter()
-            .collect();
+        let wanted = Span::of(&request.range()).map(|span| Wanted {
+            span,
+            rows_max_count: evaluate::page_keys(request),
+            bytes_max: limits::RANGE_MAX_BYTES,
+            keys_only: request.keys_only,
+        });
         let consistency = if request.serializable { Consistency::Stale } else { Consistency::Linearizable };
-        let seen = self.0.query(deadline, consistency, None, &wanted).await?;
+        let seen = self.0.query(deadline, consistency, None, wanted.as_slice()).await?;
         let staleness = request
             .serializable
             .then(|| Staleness { age_ms: self.0.view().ok().and_then(|view| view.since_quorum_ms()) });

@@ -17,12 +17,6 @@ const NAME_MAX_BYTES: usize = 256;
 /// The maximum length of a user's password hash.
 pub(crate) const SECRET_MAX_BYTES: usize = 512;
 
-impl From<AuthError> for KvError {
-    fn from(error: AuthError) -> Self {
-        Self::Auth(error)
-    }
-}
-
 impl AuthChange {
     /// Wraps `change`, a change to users, roles or clients, in an `AuthChange`.
     pub fn new(change: Change) -> Self {
@@ -38,7 +32,7 @@ impl AuthChange {
         match change {
             Change::Enable(enabling) => {
                 let is_key = enabling.token_key.len() == 32;
-                is_key.then_some(()).ok_or_else(|| {
+                is_key.ok_or_else(|| {
                     bad("the request to enable authentication has no valid token key".to_owned())
                 })
             }
@@ -47,9 +41,7 @@ impl AuthChange {
             Change::RevokeClient(revoke) => name(AuthNoun::Client, &revoke.name),
             Change::RedeemClientTicket(redeem) => {
                 let is_complete = redeem.ticket_hash.len() == 32 && redeem.public_key.len() == 32;
-                is_complete
-                    .then_some(())
-                    .ok_or_else(|| bad("the client ticket or the public key is missing".to_owned()))
+                is_complete.ok_or_else(|| bad("the client ticket or the public key is missing".to_owned()))
             }
             Change::AddUser(add) => {
                 let has_none = add.options.is_some_and(|options| options.no_password);
@@ -87,9 +79,7 @@ pub(crate) fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
         return Err(AuthError::NoName { what }.into());
     }
     let is_short = name.len() <= NAME_MAX_BYTES;
-    is_short
-        .then_some(())
-        .ok_or_else(|| bad(format!("the {what} name is longer than {NAME_MAX_BYTES} bytes")))
+    is_short.ok_or_else(|| bad(format!("the {what} name is longer than {NAME_MAX_BYTES} bytes")))
 }
 
 /// Checks that a request to add a user or change a password holds only a password hash, because a plaintext

@@ -37,11 +37,8 @@ impl Founders {
 
 impl fmt::Display for Founders {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (node_id, key)) in self.0.iter().enumerate() {
-            let comma = if index == 0 { "" } else { ", " };
-            write!(f, "{comma}{node_id} ({})", key.short())?;
-        }
-        Ok(())
+        let each = self.0.iter().map(|(node_id, key)| format!("{node_id} ({})", key.short()));
+        f.write_str(&each.collect::<Vec<_>>().join(", "))
     }
 }
 

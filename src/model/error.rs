@@ -358,7 +358,7 @@ pub enum KvError {
     },
     /// An error of authentication or permissions, or of a change to users, roles or clients.
     #[error(transparent)]
-    Auth(AuthError),
+    Auth(#[from] AuthError),
     /// The answering node did not finish a read before its deadline, although the node's disk is not known to
     /// be stalled.
     #[error(

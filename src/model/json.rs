@@ -210,7 +210,3 @@ impl Encoding {
         Ok(value)
     }
 }
-
-fn is_false(flag: &bool) -> bool {
-    !flag
-}

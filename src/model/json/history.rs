@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AuthorsShown, Encoding, FormError, is_false};
+use super::{AuthorsShown, Encoding, FormError};
 use crate::{Author, KeyRange, KeyValue, Revision};
 
 /// The reply to `GET /revision`: the revision that was the newest at the requested time.
@@ -72,7 +72,7 @@ pub struct HistoryForm {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// Leave the values out.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keys_only: bool,
     /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Encoding, FormError, is_false};
+use super::{Encoding, FormError};
 use crate::{
     KeyRange, KeyValue, RangeRequest, RangeResponse, ReadReply, Staleness, limits, next_key, signed,
 };
@@ -31,7 +31,7 @@ pub struct ReadForm {
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
     /// Count the keys instead of returning them. The count ignores the range's `limit`.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub count_only: bool,
 }
 
@@ -73,7 +73,7 @@ pub struct RangeForm {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// Leave the values out.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keys_only: bool,
 }
 

@@ -1,12 +1,12 @@
 //! The JSON request body of `POST /write`, and the operations that it can contain.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
 use uuid::Uuid;
 
-use super::{Encoding, FormError, GetForm, RangeForm, is_false};
+use super::{Encoding, FormError, GetForm, RangeForm};
 use crate::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::request::Op;
 use crate::request_op::Request as OneOf;
@@ -45,7 +45,7 @@ pub struct WriteForm {
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
     /// Return the keys that each put and delete replaces or deletes. This needs permission to read them.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub previous: bool,
     /// Apply the write twice. This field exists only in builds with the `next-version` feature, which
     /// upgrade tests use in place of a future release.
@@ -200,16 +200,6 @@ pub struct SessionForm {
     pub since: u64,
 }
 
-/// The name of a list in a request, and an index into that list. Error messages show it as, for example,
-/// `txn.success[2]`.
-struct At(&'static str, usize);
-
-impl Display for At {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}[{}]", self.0, self.1)
-    }
-}
-
 fn has_prev_kv(op: &OneOf) -> bool {
     match op {
         OneOf::RequestPut(put) => put.prev_kv,
@@ -327,7 +317,9 @@ impl SetMultiForm {
         self.pairs
             .into_iter()
             .enumerate()
-            .map(|(index, pair)| OpForm::Put(pair).into_op(encoding, &At("set_multi.pairs", index)))
+            .map(|(index, pair)| {
+                OpForm::Put(pair).into_op(encoding, &format_args!("set_multi.pairs[{index}]"))
+            })
             .collect()
     }
 }
@@ -338,19 +330,19 @@ impl TxnForm {
     /// # Errors
     /// If a field is invalid. The error names the field.
     pub fn into_txn(self, encoding: Encoding) -> Result<TxnRequest, FormError> {
-        let ops = |forms: Vec<OpForm>, name| {
+        let ops = |forms: Vec<OpForm>, name: &str| {
             forms
                 .into_iter()
                 .enumerate()
                 .map(|(index, op)| {
-                    let at = At(name, index);
                     let op_at = op.name();
-                    op.into_op(encoding, &format_args!("{at}.{op_at}"))
+                    op.into_op(encoding, &format_args!("{name}[{index}].{op_at}"))
                 })
                 .collect::<Result<Vec<_>, _>>()
         };
         let compare = self.compare.into_iter().enumerate();
-        let compare = compare.map(|(index, form)| form.into_compare(encoding, &At("txn.compare", index)));
+        let compare =
+            compare.map(|(index, form)| form.into_compare(encoding, &format_args!("txn.compare[{index}]")));
         Ok(TxnRequest {
             compare: compare.collect::<Result<_, _>>()?,
             success: ops(self.success, "txn.success")?,
