@@ -62,8 +62,8 @@ pub use write::{
 pub use write_reply::{OpResultForm, WriteReplyForm};
 
 use crate::range::validate_key;
-use crate::requests::validate_value;
-use crate::{KvError, code};
+use crate::size::validate_value;
+use crate::{KvError, code, limits};
 
 /// How keys and values are written in JSON strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,7 +206,8 @@ impl Encoding {
 
     fn value(self, text: String, field: &dyn Display) -> Result<Bytes, FormError> {
         let value = self.decode(text, field)?;
-        validate_value(&value).map_err(|error| FormError::Limit { field: field.to_string(), error })?;
+        validate_value(&value, limits::REQUEST_CEILING_BYTES)
+            .map_err(|error| FormError::Limit { field: field.to_string(), error })?;
         Ok(value)
     }
 }

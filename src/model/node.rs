@@ -61,9 +61,7 @@ impl PublicKey {
     pub fn short(&self) -> String {
         self.to_string()[..10].to_owned()
     }
-}
 
-impl PublicKey {
     /// Converts a bytes field of a request in the Raft log to a public key. Use it only for requests that the
     /// leader created, because only those are sure to hold a complete key.
     ///

@@ -108,6 +108,15 @@ impl KeyRange {
         }
     }
 
+    /// The exclusive end of the range, even of a single key. It is `None` if the range has no upper limit.
+    pub(crate) fn end(&self) -> Option<Bytes> {
+        match &*self.range_end {
+            b"" => Some(next_key(&self.key)),
+            LAST => None,
+            _ => Some(self.range_end.clone()),
+        }
+    }
+
     /// Checks that `key` is not empty and has at most `KEY_MAX_BYTES`. `range_end` may be one byte longer
     /// than that. This is used for the range of a permission, for example.
     ///
@@ -149,7 +158,7 @@ pub(super) fn validate_key(key: &[u8]) -> Result<(), KvError> {
     validate_length(key, limits::REQUEST_CEILING_BYTES)
 }
 
-fn validate_length(key: &[u8], max_bytes: usize) -> Result<(), KvError> {
+pub(super) fn validate_length(key: &[u8], max_bytes: usize) -> Result<(), KvError> {
     let bytes = key.len();
     if bytes > max_bytes { Err(KvError::KeyTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }

@@ -216,11 +216,6 @@ impl LeaseGrantRequest {
     }
 }
 
-pub(super) fn validate_value(value: &[u8]) -> Result<(), KvError> {
-    let (bytes, max_bytes) = (value.len(), limits::REQUEST_CEILING_BYTES);
-    if bytes > max_bytes { Err(KvError::ValueTooLarge { bytes, max_bytes }) } else { Ok(()) }
-}
-
 impl From<KeyRange> for DeleteRangeRequest {
     fn from(KeyRange { key, range_end }: KeyRange) -> Self {
         Self { key, range_end, prev_kv: false }

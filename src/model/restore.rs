@@ -82,11 +82,10 @@ impl RestoreStep {
         if self.restore_id().is_none() && !names_any {
             return Err(bad(format!("the restore ID has {} bytes, but must have 16", self.id.len())));
         }
+        let bad_restore = |reason| KvError::BadRestore { reason };
         match &self.step {
             None => Err(bad("the restore request has no step that this version supports".to_owned())),
-            Some(Step::Begin(begin)) => {
-                ensure_reached(begin.revision.into()).map_err(|reason| KvError::BadRestore { reason })
-            }
+            Some(Step::Begin(begin)) => ensure_reached(begin.revision.into()).map_err(bad_restore),
             Some(Step::Catalog(RestoreCatalog { part: None, .. })) => {
                 Err(bad("the restore request has no catalog".to_owned()))
             }
@@ -94,13 +93,9 @@ impl RestoreStep {
                 if token_key.len() != if part.auth_enabled { 32 } else { 0 } {
                     return Err(bad("the restore request has no valid token key".to_owned()));
                 }
-                part.validate().map_err(|reason| KvError::BadRestore { reason })
+                part.validate().map_err(bad_restore)
             }
-            Some(Step::Mirror(mirror)) => mirror
-                .events
-                .iter()
-                .try_for_each(check_event)
-                .map_err(|reason| KvError::BadRestore { reason }),
+            Some(Step::Mirror(mirror)) => mirror.events.iter().try_for_each(check_event).map_err(bad_restore),
             Some(Step::Chunk(_) | Step::Commit(_) | Step::Abort(_) | Step::RaiseRevision(_)) => Ok(()),
         }
     }

@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::compare::TargetUnion;
 use super::limits::{self, RequestLimits};
+use super::range::validate_length;
 use super::request::Op;
 use super::request_op::Request as OneOf;
 use super::{KvError, PutRequest, Request, TxnRequest};
@@ -77,6 +78,11 @@ fn ensure_length(bytes: usize, max_bytes: usize) -> Result<(), KvError> {
     if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }
 
+pub(super) fn validate_value(value: &[u8], max_bytes: usize) -> Result<(), KvError> {
+    let bytes = value.len();
+    if bytes > max_bytes { Err(KvError::ValueTooLarge { bytes, max_bytes }) } else { Ok(()) }
+}
+
 impl Sizes {
     fn check(&mut self, request: &Request) -> Result<(), KvError> {
         match &request.op {
@@ -98,7 +104,7 @@ impl Sizes {
         for compare in compare {
             self.range(&compare.key, &compare.range_end)?;
             if let Some(TargetUnion::Value(value)) = &compare.target_union {
-                self.value(value)?;
+                validate_value(value, self.value_max_bytes)?;
             }
         }
         success.iter().chain(failure).try_for_each(|op| match &op.request {
@@ -112,24 +118,14 @@ impl Sizes {
 
     fn put(&self, put: &PutRequest) -> Result<(), KvError> {
         self.range(&put.key, &[])?;
-        self.value(&put.value)
+        validate_value(&put.value, self.value_max_bytes)
     }
 
     fn range(&self, key: &[u8], range_end: &[u8]) -> Result<(), KvError> {
+        validate_length(key, self.key_max_bytes)?;
         // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key
         // may end at that key plus a zero byte.
-        for (bytes, max_bytes) in [(key.len(), self.key_max_bytes), (range_end.len(), self.key_max_bytes + 1)]
-        {
-            if bytes > max_bytes {
-                return Err(KvError::KeyTooLarge { bytes, max_bytes });
-            }
-        }
-        Ok(())
-    }
-
-    fn value(&self, value: &[u8]) -> Result<(), KvError> {
-        let (bytes, max_bytes) = (value.len(), self.value_max_bytes);
-        if bytes > max_bytes { Err(KvError::ValueTooLarge { bytes, max_bytes }) } else { Ok(()) }
+        validate_length(range_end, self.key_max_bytes + 1)
     }
 }
 

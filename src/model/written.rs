@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::request_op::Request as OneOf;
-use super::{KeyRange, KvError, RequestOp, next_key};
+use super::{KeyRange, KvError, RequestOp};
 
 /// Which deletes conflict with a put of a key in their range.
 #[derive(Clone, Copy)]
@@ -74,13 +74,10 @@ impl<'r> Written<'r> {
     }
 
     fn delete_range(&mut self, range: KeyRange) {
-        let end = match range.bounds().1 {
-            _ if range.is_empty() => return,
-            Bound::Included(key) => Some(next_key(key)),
-            Bound::Excluded(_) => Some(range.range_end),
-            Bound::Unbounded => None,
-        };
-        self.delete(range.key, end);
+        if !range.is_empty() {
+            let end = range.end();
+            self.delete(range.key, end);
+        }
     }
 
     /// Records a deleted range, and merges it with any recorded ranges that it overlaps.

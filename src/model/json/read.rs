@@ -2,13 +2,10 @@
 
 use std::fmt::Display;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Encoding, FormError};
-use crate::{
-    KeyRange, KeyValue, RangeRequest, RangeResponse, ReadReply, Staleness, limits, next_key, signed,
-};
+use crate::{KeyRange, KeyValue, RangeRequest, RangeResponse, ReadReply, Staleness, limits, signed};
 
 /// A read: exactly one of `get` and `range`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,14 +212,9 @@ impl RangeForm {
         if *request != sayable {
             return Err(FormError::field("range", "uses options that the JSON API does not support"));
         }
-        let end = match &*range.range_end {
-            b"" => Some(next_key(&range.key)),
-            b"\0" => None,
-            end => Some(Bytes::copy_from_slice(end)),
-        };
         Ok(Self {
             start: Some(encoding.encode(&range.key, &"range.start")?),
-            end: end.map(|end| encoding.encode(&end, &"range.end")).transpose()?,
+            end: range.end().map(|end| encoding.encode(&end, &"range.end")).transpose()?,
             limit: u64::try_from(limit).ok().filter(|limit| *limit > 0),
             keys_only,
             ..Self::default()
