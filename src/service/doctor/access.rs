@@ -9,7 +9,7 @@ use aspen_model::status::Finding;
 use aspen_model::{NodeId, Severity};
 
 use super::setup::Setup;
-use super::topology::{Node, Topology};
+use super::topology::{Node, Topology, grouped};
 
 type Member<'a> = (&'a Node<'a>, &'a Setup);
 
@@ -162,12 +162,4 @@ fn shared_urls(topology: &Topology<'_>) -> Vec<Finding> {
         Finding::new(Severity::Warning, "client_url_shared", message, action)
     });
     findings.collect()
-}
-
-fn grouped<K: Ord>(nodes: impl Iterator<Item = (K, String)>) -> BTreeMap<K, Vec<String>> {
-    let mut groups: BTreeMap<K, Vec<String>> = BTreeMap::new();
-    for (key, node) in nodes {
-        groups.entry(key).or_default().push(node);
-    }
-    groups
 }

@@ -31,12 +31,7 @@ fn setting(topology: &Topology<'_>) -> Option<&'static str> {
 /// Returns advice on how to add a voter, with `more` appended. If the leader is already changing the
 /// membership automatically, or expects to, the advice only points to the leader's findings.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
-    if topology
-        .nodes
-        .iter()
-        .flat_map(Node::findings)
-        .any(|finding| CHANGE_CODES.contains(&finding.code.as_str()))
-    {
+    if topology.findings().any(|finding| CHANGE_CODES.contains(&finding.code.as_str())) {
         return "the leader changes the voters by itself. The other findings say what it waits for"
             .to_owned();
     }
@@ -54,9 +49,8 @@ pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
 pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let id = node.id();
     let is_reported = |codes: &[&str]| {
-        let reports = topology.nodes.iter().filter_map(|node| node.report);
-        reports
-            .flat_map(|report| &report.vitals.findings)
+        topology
+            .findings()
             .any(|finding| finding.node_ids.contains(&id) && codes.contains(&finding.code.as_str()))
     };
     if is_reported(&CHANGE_CODES) {

@@ -13,7 +13,7 @@ use aspen_raft::consensus::observe::describe_joint;
 
 use super::lines::Lines;
 use super::reconnects::{self, Fragile};
-use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
+use super::topology::{Fault, Node, Occupant, Outage, Topology, grouped, relays_between};
 use super::{Setup, access, advice, clocks, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
 
@@ -72,7 +72,7 @@ pub(super) fn all(
     findings.extend(topology.nodes.iter().filter_map(|node| health(own, topology, node)));
     // Add the findings that the members report about themselves. Skip the finding that a member waits to
     // join, because `health` has reported that above.
-    for reported in topology.nodes.iter().flat_map(Node::findings) {
+    for reported in topology.findings() {
         if reported.code != WAITS_TO_JOIN && !findings.contains(reported) {
             findings.push(reported.clone());
         }
@@ -279,11 +279,8 @@ fn slow_disk(node: &Node<'_>) -> Option<Finding> {
 }
 
 fn versions(topology: &Topology<'_>) -> Option<Finding> {
-    let mut by_version: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in &topology.nodes {
-        let Some(report) = node.report else { continue };
-        by_version.entry(&report.version).or_default().push(node.named());
-    }
+    let versions = topology.nodes.iter().filter_map(|node| Some((&node.report?.version, node.named())));
+    let by_version = grouped(versions);
     (by_version.len() > 1).then(|| {
         let each = by_version.into_iter().map(|(version, ids)| format!("{version} on {}", ids.join(", ")));
         let message = format!("the members run different versions: {}", each.collect::<Vec<_>>().join("; "));

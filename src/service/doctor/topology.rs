@@ -182,18 +182,16 @@ impl<'a> Topology<'a> {
         occupants: &BTreeMap<NodeId, Occupant>,
         quorum: Quorum,
     ) -> Self {
+        let answer_of = |id: NodeId| answers.iter().find(|(view, _)| view.node_id == id);
         let has_path = |from: NodeId, to: NodeId| {
-            let report = answers
-                .iter()
-                .find(|(view, _)| view.node_id == from)
-                .and_then(|(view, _)| view.report.as_ref());
+            let report = answer_of(from).and_then(|(view, _)| view.report.as_ref());
             report.is_some_and(|report| {
                 report.peers.iter().any(|path| path.node_id == to && path.path_type.is_some())
             })
         };
         let leader = members.iter().find(|member| member.role == Role::Leader).map(|leader| leader.node_id);
         let node = |member: &'a Member| {
-            let answer = answers.iter().find(|(view, _)| view.node_id == member.node_id);
+            let answer = answer_of(member.node_id);
             let report = answer.and_then(|(view, _)| view.report.as_ref());
             // The leader has no such time for itself, and a follower behind a slow link has none at all.
             let is_heard = member
@@ -221,6 +219,11 @@ impl<'a> Topology<'a> {
     /// A node's ID for a message, with its name if it is a member.
     pub fn named(&self, id: NodeId) -> String {
         self.nodes.iter().find(|node| node.id() == id).map_or_else(|| id.to_string(), Node::named)
+    }
+
+    /// The findings that the members themselves have reported.
+    pub fn findings(&self) -> impl Iterator<Item = &'a Finding> {
+        self.nodes.iter().flat_map(Node::findings)
     }
 
     /// Every single failure: first that of each member, and then that of each relay.
@@ -427,6 +430,15 @@ pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTr
         .collect();
     let relayed = paths.iter().copied().filter(|path| path.path_type == Some(PathType::Relay));
     (!paths.is_empty()).then(|| relayed.filter_map(|path| path.path.as_deref()).map(plain).collect())
+}
+
+/// Groups the members' names by the key that comes with each.
+pub(super) fn grouped<K: Ord>(nodes: impl Iterator<Item = (K, String)>) -> BTreeMap<K, Vec<String>> {
+    let mut groups: BTreeMap<K, Vec<String>> = BTreeMap::new();
+    for (key, node) in nodes {
+        groups.entry(key).or_default().push(node);
+    }
+    groups
 }
 
 /// Strips the final slash from a URL, so that URLs from different sources can be compared. Only some sources
