@@ -153,17 +153,13 @@ pub(super) fn run(txn: &TxnRequest, span_indexes: &SpanIndexes, seen: &Seen) -> 
         responses.push(ResponseOp { response });
     }
     let response = TxnResponse { header: None, succeeded, responses };
-    if run.steps.is_empty() {
+    let (guards, unchanged_at) = if run.steps.is_empty() {
         // It takes effect at the moment of the read, whatever changes later.
-        return Ok(Outcome {
-            response,
-            steps: run.steps,
-            guards: Vec::new(),
-            unchanged_at: Some(seen.revision),
-        });
-    }
-    let guards = used.into_iter().map(|span_index| Guard::of(&seen.spans[span_index])).collect();
-    Ok(Outcome { response, steps: run.steps, guards, unchanged_at: None })
+        (Vec::new(), Some(seen.revision))
+    } else {
+        (used.into_iter().map(|span_index| Guard::of(&seen.spans[span_index])).collect(), None)
+    };
+    Ok(Outcome { response, steps: run.steps, guards, unchanged_at })
 }
 
 /// Whether the transaction has a put or a delete in either branch.

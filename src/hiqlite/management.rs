@@ -194,23 +194,19 @@ impl Management {
         let failed = |error: reqwest::Error| self.failed(addr, &error);
         let mut answer = request.send().await.map_err(failed)?;
         let status = answer.status();
+        let refused = |reason| CallError::Refused { addr: addr.to_owned(), status: status.as_u16(), reason };
         let mut bytes = Vec::new();
         while let Some(chunk) = answer.chunk().await.map_err(failed)? {
             bytes.extend_from_slice(&chunk);
             if bytes.len() > ANSWER_MAX_BYTES {
-                let reason = format!("its response is longer than {ANSWER_MAX_BYTES} bytes");
-                return Err(CallError::Refused { addr: addr.to_owned(), status: status.as_u16(), reason });
+                return Err(refused(format!("its response is longer than {ANSWER_MAX_BYTES} bytes")));
             }
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
         match status {
             _ if status.is_success() => Ok(text),
             StatusCode::UNAUTHORIZED => Err(CallError::SecretRefused { addr: addr.to_owned() }),
-            _ => Err(CallError::Refused {
-                addr: addr.to_owned(),
-                status: status.as_u16(),
-                reason: error_message(&text),
-            }),
+            _ => Err(refused(error_message(&text))),
         }
     }
 

@@ -56,7 +56,7 @@ impl HiqliteStore {
             let mut is_contended = false;
             let statement = outcome.statement(session)?;
             let last = match self.0.run(&client, deadline, statement).await {
-                Ok(Some(revision)) => return Ok(outcome.reply(revision)),
+                Ok(Some(revision)) => return Ok(reply(outcome.response, revision)),
                 Ok(None) => {
                     is_contended = true;
                     "other writes changed the same keys".to_owned()
@@ -103,7 +103,7 @@ impl HiqliteStore {
         // Even a write that changes nothing is stored in its session. Otherwise a delayed earlier attempt
         // could still be applied, after this one has reported a conflict.
         if outcome.steps.is_empty() && !(session.is_some() && evaluate::may_write(txn)) {
-            return Ok(Prepared::Done(outcome.reply(seen.revision)));
+            return Ok(Prepared::Done(reply(outcome.response, seen.revision)));
         }
         Ok(Prepared::Send(outcome))
     }
@@ -152,14 +152,10 @@ impl Outcome {
         let session = session.map(|session| (session, self.response.encode_to_vec()));
         statement::statement(&self.steps, &self.guards, self.unchanged_at, session)
     }
-
-    fn reply(mut self, revision: Revision) -> Reply {
-        evaluate::settle(&mut self.response, revision);
-        reply(self.response, revision)
-    }
 }
 
-fn reply(response: TxnResponse, revision: Revision) -> Reply {
+fn reply(mut response: TxnResponse, revision: Revision) -> Reply {
+    evaluate::settle(&mut response, revision);
     Reply { revision: revision.into(), replayed: false, outcome: Some(ReplyOutcome::Txn(response)) }
 }
 
@@ -181,9 +177,8 @@ fn answered(session: &Session, seen: &Seen) -> Result<Option<Reply>, KvError> {
     if session.sequence > *sequence {
         return Ok(None);
     }
-    let mut response = TxnResponse::decode(&remembered[..])
+    let response = TxnResponse::decode(&remembered[..])
         .map_err(|error| KvError::Storage { reason: format!("a session's reply cannot be read: {error}") })?;
-    evaluate::settle(&mut response, *revision);
     Ok(Some(Reply { replayed: true, ..reply(response, *revision) }))
 }
 
