@@ -281,9 +281,7 @@ impl Link {
         let at_first = *led_by.borrow_and_update();
         let deposed = async {
             let another = |leader: &Option<NodeId>| at_first.is_some() && *leader != at_first;
-            if led_by.wait_for(another).await.is_err() {
-                std::future::pending::<()>().await;
-            }
+            led_by.wait_for(another).await.expect("the link owns the sender");
             tokio::time::sleep(Duration::from_millis(DEPOSED_WAIT_MS)).await;
         };
         tokio::select! {

@@ -311,8 +311,6 @@ impl Run {
                         lease: put.lease,
                     },
                 );
-            } else if let Some(before) = before {
-                live.insert(key.clone(), before);
             }
         }
         live

@@ -38,15 +38,15 @@ impl HiqliteStore {
 
     async fn transact(&self, session: Option<&Session>, txn: &TxnRequest) -> Result<Reply, KvError> {
         let deadline = deadline();
-        let blind = evaluate::blind(txn);
-        let mut query_first = blind.is_none();
+        // Only the first attempt may be sent without a read.
+        let mut blind = evaluate::blind(txn);
         // Becomes `Some(deadline)` once an attempt has had an unknown outcome. From then on, any error is
         // reported as an unknown outcome, because that attempt may have been applied.
         let mut in_doubt = None;
         loop {
-            let prepared = match (&blind, query_first) {
-                (Some(outcome), false) => Prepared::Send(outcome.clone()),
-                _ => self.prepare(session, txn, deadline).await.map_err(|error| doubt(in_doubt, error))?,
+            let prepared = match blind.take() {
+                Some(outcome) => Prepared::Send(outcome),
+                None => self.prepare(session, txn, deadline).await.map_err(|error| doubt(in_doubt, error))?,
             };
             let outcome = match prepared {
                 Prepared::Done(reply) => return Ok(reply),
@@ -75,7 +75,6 @@ impl HiqliteStore {
                     reason
                 }
             };
-            query_first = true;
             let paused = pause(deadline, &last).await;
             paused.map_err(|error| doubt(in_doubt, if is_contended { contended() } else { error }))?;
         }
@@ -251,11 +250,6 @@ impl KeyValueStore for HiqliteStore {
             request.validate()?;
             evaluate::ensure_plain(&request)?;
             let mut reply = self.read_page(&request).await?;
-            if request.keys_only {
-                for kv in &mut reply.range.kvs {
-                    kv.value.clear();
-                }
-            }
             reply.share = self.1.hold_page(&reply.range).await?;
             Ok(reply)
         })
