@@ -46,5 +46,6 @@ pub(crate) fn endpoint_settings(
 
 pub(crate) fn listen_for_relay(config: &Config) -> Result<Option<TcpListener>, NodeError> {
     let Some(addr) = config.serve_relay else { return Ok(None) };
-    listener::listen(addr).map(Some).map_err(|source| NodeError::Relay { addr, source })
+    let failed = |source| NodeError::Listen { purpose: "relay", flag: "--serve-relay", addr, source };
+    listener::listen(addr).map(Some).map_err(failed)
 }

@@ -102,18 +102,13 @@ pub enum NodeError {
         /// Why the token is invalid.
         source: HttpTokenError,
     },
-    /// The node cannot listen on the HTTP address.
-    #[error(
-        "cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--http-addr")
-    )]
-    Http {
-        addr: SocketAddr,
-        /// The error of the system.
-        source: std::io::Error,
-    },
-    /// The node cannot listen on one of the addresses in `extra_http_addrs`.
-    #[error("cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--extra-http-addrs"))]
-    ExtraHttp {
+    /// The node cannot listen on one of its TCP addresses.
+    #[error("cannot listen on the {purpose} address {addr}: {source}; {}", bind_advice(addr, source.kind(), flag))]
+    Listen {
+        /// What the address serves: `HTTP`, `metrics` or `relay`.
+        purpose: &'static str,
+        /// The flag that sets the address.
+        flag: &'static str,
         addr: SocketAddr,
         /// The error of the system.
         source: std::io::Error,
@@ -131,24 +126,6 @@ pub enum NodeError {
         path.display(), source.cause()
     )]
     CommandSocket { path: PathBuf, source: SocketError },
-    /// The node cannot listen on the address for probes and metrics.
-    #[error(
-        "cannot listen on the metrics address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--metrics-addr")
-    )]
-    Metrics {
-        addr: SocketAddr,
-        /// The error of the system.
-        source: std::io::Error,
-    },
-    /// The node cannot listen on the address of its relay server (`serve_relay`).
-    #[error(
-        "cannot listen on the relay address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--serve-relay")
-    )]
-    Relay {
-        addr: SocketAddr,
-        /// The error of the system.
-        source: std::io::Error,
-    },
     /// The node cannot bind `iroh_addr`, its UDP address for connections between nodes.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -328,10 +305,7 @@ impl NodeError {
                 matches!(source, SocketError::InUse)
             }
             Self::Bind(BindError::Socket { kind, .. }) => *kind == ErrorKind::AddrInUse,
-            Self::Http { source, .. }
-            | Self::ExtraHttp { source, .. }
-            | Self::Metrics { source, .. }
-            | Self::Relay { source, .. } => source.kind() == ErrorKind::AddrInUse,
+            Self::Listen { source, .. } => source.kind() == ErrorKind::AddrInUse,
             _ => false,
         }
     }

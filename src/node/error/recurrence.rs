@@ -39,10 +39,7 @@ impl NodeError {
                 Failure::TimedOut { .. } | Failure::InitialMemberReplaced | Failure::NotStored(_)
             ),
             Self::Bind(BindError::Socket { kind, .. }) => *kind == PermissionDenied,
-            Self::Http { source, .. }
-            | Self::ExtraHttp { source, .. }
-            | Self::Metrics { source, .. }
-            | Self::Relay { source, .. } => source.kind() == PermissionDenied,
+            Self::Listen { source, .. } => source.kind() == PermissionDenied,
             Self::UnixSocket { source: SocketError::Io(source), .. }
             | Self::CommandSocket { source: SocketError::Io(source), .. } => {
                 source.kind() == PermissionDenied
@@ -77,8 +74,13 @@ mod tests {
 
     #[test]
     fn a_full_disk_or_a_missing_address_may_pass_but_a_lack_of_permissions_does_not() {
-        let http =
-            |kind: io::ErrorKind| NodeError::Http { addr: ([127, 0, 0, 1], 80).into(), source: kind.into() };
+        let addr = ([127, 0, 0, 1], 80).into();
+        let http = |kind: io::ErrorKind| NodeError::Listen {
+            purpose: "HTTP",
+            flag: "--http-addr",
+            addr,
+            source: kind.into(),
+        };
         let full = StorageError::io("write", "state.redb")(io::ErrorKind::StorageFull.into());
         assert!(!NodeError::Storage(full).recurs());
         assert!(!NodeError::DataDir(DataDirError::Full { path: "data".into() }).recurs());

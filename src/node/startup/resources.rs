@@ -269,12 +269,14 @@ fn metadata(
 pub(crate) async fn listen_for_clients(
     config: &Config,
 ) -> Result<(Vec<ClientListener>, Option<SocketAddr>), NodeError> {
-    let failed = |source| NodeError::Http { addr: config.http_addr, source };
+    let addr = config.http_addr;
+    let failed = |source| NodeError::Listen { purpose: "HTTP", flag: "--http-addr", addr, source };
     let main = config.client_port().map(listener::listen).transpose().map_err(failed)?;
     let http_addr = main.as_ref().map(TcpListener::local_addr).transpose().map_err(failed)?;
     let mut listeners = Vec::from_iter(main.map(ClientListener::Tcp));
     for &ExtraAddr { addr, is_plain } in &config.extra_http_addrs {
-        let extra = listener::listen(addr).map_err(|source| NodeError::ExtraHttp { addr, source })?;
+        let failed = |source| NodeError::Listen { purpose: "HTTP", flag: "--extra-http-addrs", addr, source };
+        let extra = listener::listen(addr).map_err(failed)?;
         listeners.push(if is_plain { ClientListener::PlainTcp(extra) } else { ClientListener::Tcp(extra) });
         tracing::info!("also listening for clients on {addr}");
     }
@@ -294,8 +296,9 @@ pub(crate) async fn listen_for_clients(
 }
 
 pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>, NodeError> {
-    let listen = |addr| listener::listen(addr).map_err(|source| NodeError::Metrics { addr, source });
-    config.metrics_addr.map(listen).transpose()
+    let Some(addr) = config.metrics_addr else { return Ok(None) };
+    let failed = |source| NodeError::Listen { purpose: "metrics", flag: "--metrics-addr", addr, source };
+    listener::listen(addr).map(Some).map_err(failed)
 }
 
 /// Runs `step` and returns its result, unless `interrupted` completes first with an error. It is used for
