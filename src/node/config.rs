@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_model::NodeId;
@@ -73,7 +73,7 @@ pub use flags::Flags;
 pub use load::Sources;
 pub use offline::configured_data_dir;
 pub use peer::{PeerSetting, validate_peer};
-use secret_file::{Secret, SecretFileError};
+use secret_file::Secret;
 pub(crate) use users::shown_password_file;
 pub use users::{RoleSetting, UserSetting};
 
@@ -469,13 +469,12 @@ impl Config {
     /// Reads the join ticket from the flag, the configured file or a systemd credential, in that order.
     ///
     /// # Errors
-    /// [`SecretFileError`], if there is a file and it cannot be used.
-    pub fn read_join_ticket(&self) -> Result<Option<Secret>, SecretFileError> {
+    /// [`ConfigError::ReadSecret`], if there is a file and it cannot be used.
+    pub fn read_join_ticket(&self) -> Result<Option<Secret>, ConfigError> {
         if self.join.is_some() {
             return Ok(self.join.clone());
         }
-        let read = |path: PathBuf| secret_file::read(&path, self.credentials_dir.as_deref());
-        self.join_ticket_path().map(read).transpose()
+        self.join_ticket_path().map(|path| self.read_secret("join_ticket_file", &path)).transpose()
     }
 
     /// Returns the path of the file with the join ticket: the configured file, or else a systemd credential.
@@ -488,15 +487,20 @@ impl Config {
     /// Reads the token that HTTP requests must carry, if one is configured.
     ///
     /// # Errors
-    /// [`SecretFileError`], if there is a file and it cannot be used.
-    pub fn read_http_token(&self) -> Result<Option<Secret>, SecretFileError> {
-        let read = |path: PathBuf| secret_file::read(&path, self.credentials_dir.as_deref());
-        self.http_token_path().map(read).transpose()
+    /// [`ConfigError::ReadSecret`], if there is a file and it cannot be used.
+    pub fn read_http_token(&self) -> Result<Option<Secret>, ConfigError> {
+        self.http_token_path().map(|path| self.read_secret("http_token_file", &path)).transpose()
     }
 
     /// Returns the path of the HTTP token: the configured file, or else a systemd credential.
     pub(crate) fn http_token_path(&self) -> Option<PathBuf> {
         self.http_token_file.clone().or_else(|| self.credential(HTTP_TOKEN_CREDENTIAL))
+    }
+
+    /// Reads the secret in the file at `path`. An error names the setting `key`.
+    fn read_secret(&self, key: &'static str, path: &Path) -> Result<Secret, ConfigError> {
+        secret_file::read(path, self.credentials_dir.as_deref())
+            .map_err(|source| ConfigError::ReadSecret { key, source })
     }
 }
 

@@ -29,7 +29,6 @@ use aspen_transport::ticket::node::ParseTicketError;
 use super::data_dir::DataDirError;
 use super::identity::IdentityError;
 use super::medium::MediumError;
-use crate::config::secret_file::SecretFileError;
 
 /// Why a node did not start, or exited.
 #[derive(Debug, thiserror::Error)]
@@ -52,9 +51,6 @@ pub enum NodeError {
     /// The file in `secret_key_file` cannot be used.
     #[error("secret_key_file cannot be used: {0}")]
     SecretKeyFile(#[source] IdentityError),
-    /// The file of the join ticket cannot be read.
-    #[error("join_ticket_file cannot be used: {0}")]
-    JoinTicketFile(#[source] SecretFileError),
     /// The file named by `join_ticket_file` does not contain a valid join ticket.
     #[error("the join ticket in join_ticket_file {} cannot be used: {source}", path.display())]
     JoinTicketText {
@@ -91,9 +87,6 @@ pub enum NodeError {
         /// This node's key.
         key: aspen_model::PublicKey,
     },
-    /// The file of the HTTP token cannot be read.
-    #[error("http_token_file cannot be used: {0}")]
-    TokenFile(#[from] SecretFileError),
     /// The HTTP token is invalid.
     #[error("invalid HTTP token in http_token_file {}: {source}", path.display())]
     Token {
@@ -318,7 +311,6 @@ impl NodeError {
                 | Self::DataDir(DataDirError::NotADirectory { .. } | DataDirError::Foreign { .. })
                 | Self::Declare(_)
                 | Self::JoinTicket(_)
-                | Self::JoinTicketFile(_)
                 | Self::JoinTicketText { .. }
                 | Self::KeyNotListed { .. }
                 | Self::Metadata(MetadataError::OtherNode { .. } | MetadataError::OtherKey { .. })
@@ -328,7 +320,6 @@ impl NodeError {
                 | Self::Ticket(_)
                 | Self::Tls(_)
                 | Self::Token { .. }
-                | Self::TokenFile(_)
         )
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use aspen_access::cluster_secret::ClusterSecrets;
 
 use super::error::{ConfigError, Origin};
-use super::{Config, ControlBackend, Loaded, secret_file};
+use super::{Config, ControlBackend, Loaded};
 
 /// The name of the systemd credential that holds the cluster secret. It must stay stable.
 const CLUSTER_SECRET_CREDENTIAL: &str = "cluster-secret";
@@ -27,8 +27,7 @@ impl Config {
             return Ok(self.cluster_secret.clone());
         }
         let path = self.cluster_secret_path().ok_or(ConfigError::ClusterSecretMissing { needed_by })?;
-        let text =
-            secret_file::read(&path, self.credentials_dir.as_deref()).map_err(ConfigError::ClusterSecret)?;
+        let text = self.read_secret("cluster_secret_file", &path)?;
         let secrets = ClusterSecrets::parse(text.expose());
         secrets.map(Some).map_err(|source| ConfigError::ClusterSecretUnfit { path, source })
     }

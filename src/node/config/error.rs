@@ -101,9 +101,6 @@ pub enum ConfigError {
         /// The setting.
         needed_by: &'static str,
     },
-    /// The file of the cluster secret cannot be used.
-    #[error("cluster_secret_file cannot be used: {0}")]
-    ClusterSecret(#[source] SecretFileError),
     /// The cluster secret is too short to resist guessing, or contains whitespace or non-ASCII characters.
     /// Those characters are refused because different editors may save them as different bytes.
     #[error(
@@ -201,7 +198,15 @@ pub enum ConfigError {
         /// Where `http_addr` was set.
         origin: Origin,
     },
-    /// A secret file that cannot be used.
+    /// A secret cannot be read from its file.
+    #[error("{key} cannot be used: {source}")]
+    ReadSecret {
+        /// The setting for the file.
+        key: &'static str,
+        /// What is wrong with the file.
+        source: SecretFileError,
+    },
+    /// Like [`Self::ReadSecret`], but it also says where the file's path was set.
     #[error("{key}, set by {origin}, cannot be used: {source}")]
     SecretFile {
         /// The key that names the file.
@@ -258,14 +263,6 @@ pub enum ConfigError {
         key: &'static str,
         /// The name of the systemd credential that could supply the secret instead.
         credential: &'static str,
-    },
-    /// A Hiqlite secret file cannot be used.
-    #[error("{key} cannot be used: {source}")]
-    HiqliteSecret {
-        /// The setting that names the file.
-        key: &'static str,
-        /// What is wrong with the file.
-        source: SecretFileError,
     },
     /// A Hiqlite secret is too short, or has characters other than visible ASCII.
     #[error(

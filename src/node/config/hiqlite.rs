@@ -7,7 +7,7 @@ use aspen_model::limits::RequestLimits;
 use serde::Deserialize;
 
 use super::error::{ConfigError, HIQLITE_SECRET_MIN_BYTES};
-use super::secret_file::{self, Secret};
+use super::secret_file::Secret;
 use super::{Config, ControlBackend, Loaded, Storage};
 
 /// The names of the systemd credentials that hold Hiqlite's two secrets. They must stay stable.
@@ -101,8 +101,7 @@ impl Config {
     ) -> Result<Secret, ConfigError> {
         let found = file.clone().or_else(|| self.credential(credential));
         let path = found.ok_or(ConfigError::HiqliteSecretMissing { key, credential })?;
-        let secret = secret_file::read(&path, self.credentials_dir.as_deref())
-            .map_err(|source| ConfigError::HiqliteSecret { key, source })?;
+        let secret = self.read_secret(key, &path)?;
         let text = secret.expose();
         let is_sound = text.len() >= HIQLITE_SECRET_MIN_BYTES;
         if !is_sound || !text.bytes().all(|byte| byte.is_ascii_graphic()) {

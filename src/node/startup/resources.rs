@@ -240,7 +240,7 @@ pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
 }
 
 pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<JoinTicket>, NodeError> {
-    let ticket = config.read_join_ticket().map_err(NodeError::JoinTicketFile)?;
+    let ticket = config.read_join_ticket()?;
     let parsed = ticket.map(|ticket| ticket.expose().parse::<JoinTicket>()).transpose();
     parsed.map_err(|source| match config.join_ticket_path() {
         Some(path) => NodeError::JoinTicketText { path, source },
