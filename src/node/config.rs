@@ -296,8 +296,9 @@ pub enum ControlBackend {
 }
 
 /// The kind of network between the nodes. It selects the default heartbeat interval and election timeouts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, derive_more::Display)]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum NetworkProfile {
     /// A local network, where a round trip takes a few milliseconds.
     Lan,

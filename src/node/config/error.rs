@@ -1,7 +1,6 @@
 //! `ConfigError`, which says why settings are invalid, and `Origin`, which says where a setting's value came
 //! from.
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,37 +14,29 @@ use super::secret_file::SecretFileError;
 
 /// Where a setting's value came from, such as a flag or a file. Messages show it so that the operator can
 /// find the value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Origin {
     /// The value is the built-in default.
+    #[display("default")]
     Default,
     /// The value is the default for this `network_profile`.
+    #[display("default of network_profile \"{_0}\"")]
     Profile(NetworkProfile),
     /// The environment variable with this name.
+    #[display("environment variable {_0}")]
     Environment(String),
     /// The configuration file at this path.
+    #[display("file {}", _0.display())]
     File(PathBuf),
     /// The command-line flag with this name, including its leading dashes.
+    #[display("flag {_0}")]
     Flag(String),
     /// The systemd credential with this name.
+    #[display("systemd credential {_0}")]
     Credential(&'static str),
     /// The program that embeds the node.
+    #[display("the program that embeds the node")]
     Program,
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::Profile(NetworkProfile::Lan) => f.write_str("default of network_profile \"lan\""),
-            Self::Profile(NetworkProfile::Wan) => f.write_str("default of network_profile \"wan\""),
-            Self::Environment(name) => write!(f, "environment variable {name}"),
-            Self::File(path) => write!(f, "file {}", path.display()),
-            Self::Flag(flag) => write!(f, "flag {flag}"),
-            Self::Credential(name) => write!(f, "systemd credential {name}"),
-            Self::Program => f.write_str("the program that embeds the node"),
-        }
-    }
 }
 
 /// Why settings are refused.

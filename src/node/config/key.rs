@@ -4,12 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use aspen_model::duration;
-use bytesize::ByteSize;
+use bytesize::{ByteSize, GIB, KIB, MIB, TIB};
 
-pub(super) const KIB: u64 = 1 << 10;
-pub(super) const MIB: u64 = 1 << 20;
-pub(super) const GIB: u64 = 1 << 30;
-pub(super) const TIB: u64 = 1 << 40;
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
 /// The declaration of one setting: its name, type, default, flags and documentation.

@@ -12,8 +12,9 @@ use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 use aspen_service::maintenance::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
 use aspen_store::CHECKPOINT_INTERVAL_MS;
 use aspen_store::memory::MEMORY_MIN_BYTES;
+use bytesize::{GIB, KIB, MIB, TIB};
 
-use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};
+use super::key::{DAY_S, Default, Key, Kind};
 use crate::logging;
 
 /// The default pause between two scrubs, which check the data on disk for corruption. The pause can be long,

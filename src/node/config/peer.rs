@@ -66,13 +66,11 @@ pub fn validate_peer(ticket: &str) -> Result<(), String> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
-    #[serde(default)]
     name: Option<String>,
     node_id: NodeId,
     public_key: PublicKey,
     #[serde(default)]
     addresses: Vec<String>,
-    #[serde(default)]
     relay_url: Option<String>,
 }
 

@@ -16,7 +16,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use aspen_store::mutex::lock;
 use serde::Serialize;
-use tracing::field::{Field, Visit};
+use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
@@ -51,8 +51,13 @@ impl<S: Subscriber> Layer<S> for RecentProblems {
         if level > Level::WARN {
             return;
         }
-        let mut message = Message::default();
-        event.record(&mut message);
+        let mut message = String::new();
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "message" {
+                let text = printable::message(&format!("{value:?}"));
+                text[..text.floor_char_boundary(RECENT_PROBLEM_MAX_BYTES)].clone_into(&mut message);
+            }
+        });
         let at_ms = now_ms();
         let level = if level == Level::ERROR { "error" } else { "warn" };
         let target = event.metadata().target().to_owned();
@@ -60,20 +65,7 @@ impl<S: Subscriber> Layer<S> for RecentProblems {
         if problems.len() == RECENT_PROBLEMS_MAX_COUNT {
             problems.pop_front();
         }
-        problems.push_back(Problem { at_ms, level, target, message: message.0 });
-    }
-}
-
-/// Collects the message of an event, truncated to `RECENT_PROBLEM_MAX_BYTES`.
-#[derive(Default)]
-struct Message(String);
-
-impl Visit for Message {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if field.name() == "message" {
-            let text = printable::message(&format!("{value:?}"));
-            text[..text.floor_char_boundary(RECENT_PROBLEM_MAX_BYTES)].clone_into(&mut self.0);
-        }
+        problems.push_back(Problem { at_ms, level, target, message });
     }
 }
 
