@@ -71,10 +71,9 @@ impl ProgramSettings {
         let file = self.file.as_deref().map(layers::file).transpose()?;
         let program = layers::program(&self.values)?;
         let over = |defaults: &Layer| {
-            let figment = Figment::from(layers::defaults()).merge(defaults);
-            Loaded::extract(file.iter().fold(figment, Figment::merge).merge(&program))
+            Loaded::extract(file.iter().fold(Figment::from(defaults), Figment::merge).merge(&program))
         };
-        let mut defaults = Layer::of_defaults();
+        let mut defaults = layers::defaults();
         defaults.set("memory_limit_bytes", MEMORY_LIMIT_BYTES);
         let is_alone = over(&defaults)?.config.is_alone();
         if is_alone {

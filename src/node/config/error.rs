@@ -9,8 +9,8 @@ use aspen_access::cluster_secret::InvalidClusterSecret;
 use aspen_client::parse_error::ParseError;
 use bytesize::ByteSize;
 
-use super::NetworkProfile;
 use super::secret_file::SecretFileError;
+use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile};
 
 /// Where a setting's value came from, such as a flag or a file. Messages show it so that the operator can
 /// find the value.
@@ -52,13 +52,9 @@ pub enum ConfigError {
     #[error(
         "the configuration file {} is larger than {}. Check that the path names the right file",
         path.display(),
-        ByteSize(*max_bytes)
+        ByteSize(CONFIG_FILE_MAX_BYTES)
     )]
-    FileTooLong {
-        path: PathBuf,
-        /// The size limit.
-        max_bytes: u64,
-    },
+    FileTooLong { path: PathBuf },
     /// The file is not valid TOML.
     #[error("the configuration file {} is not valid TOML: {source}", path.display())]
     SyntaxFile {

@@ -43,11 +43,6 @@ impl Layer {
         Self { name, path: None, values: Dict::new() }
     }
 
-    /// Returns an empty layer, whose values count as defaults.
-    pub fn of_defaults() -> Self {
-        Self::new(DEFAULTS)
-    }
-
     /// Sets a value in this layer. `name` is a top-level key, or has the form `table.key`.
     pub fn set(&mut self, name: &str, value: impl Into<Value>) {
         let nested = figment::util::nest(name, value.into());
@@ -92,7 +87,7 @@ impl Provider for Layer {
 
 /// Returns the layer with the built-in defaults, except for those that depend on `network_profile`.
 pub(super) fn defaults() -> Layer {
-    let mut layer = Layer::of_defaults();
+    let mut layer = Layer::new(DEFAULTS);
     for key in KEYS {
         match key.default {
             Default::Unset { .. } | Default::Profile => {}
@@ -210,7 +205,12 @@ pub(super) fn program(values: &[(String, String)]) -> Result<Layer, ConfigError>
 
 /// Reads and parses the TOML configuration file at `path`.
 pub(super) fn file(path: &Path) -> Result<Layer, ConfigError> {
-    parse(path, &read_file(path)?)
+    let text = text::read(path, CONFIG_FILE_MAX_BYTES).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => ConfigError::FileTooLong { path: path.to_owned() },
+        io::ErrorKind::InvalidData => ConfigError::Encoding { path: path.to_owned(), source },
+        _ => ConfigError::ReadFile { path: path.to_owned(), source },
+    })?;
+    parse(path, &text)
 }
 
 /// Parses the text of a configuration file.
@@ -237,15 +237,6 @@ fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError
     }
     let source = ParseError::at(text, error.span().unwrap_or_default().start, error.message());
     ConfigError::SyntaxFile { path, source }
-}
-
-fn read_file(path: &Path) -> Result<String, ConfigError> {
-    let max_bytes = CONFIG_FILE_MAX_BYTES;
-    text::read(path, max_bytes).map_err(|source| match source.kind() {
-        io::ErrorKind::FileTooLarge => ConfigError::FileTooLong { path: path.to_owned(), max_bytes },
-        io::ErrorKind::InvalidData => ConfigError::Encoding { path: path.to_owned(), source },
-        _ => ConfigError::ReadFile { path: path.to_owned(), source },
-    })
 }
 
 fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {

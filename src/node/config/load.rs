@@ -45,11 +45,7 @@ impl Config {
         sources: &Sources<'_>,
     ) -> Result<Loaded, ConfigError> {
         let figment = Figment::from(layers::defaults()).merge(environment.settings);
-        let figment = match file {
-            Some(file) => figment.merge(file),
-            None => figment,
-        };
-        let figment = layers::etcd_flags(sources.flags).fold(figment, Figment::merge);
+        let figment = file.into_iter().chain(layers::etcd_flags(sources.flags)).fold(figment, Figment::merge);
         let mut loaded = Loaded::extract(figment.merge(layers::flags(sources.flags)))?;
         let config = &mut loaded.config;
         config.credentials_dir = environment.credentials_dir;
