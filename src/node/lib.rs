@@ -87,7 +87,16 @@ use crate::config::{Loaded, Storage};
 use crate::metrics::Metrics;
 pub use aspen_service::replica::standing::Standing;
 
-/// What the host of a node passes to each start. The host is `aspen-node`, or a program that embeds the node.
+/// What runs a node. Advice to the operator depends on it, because each host has its own commands.
+#[derive(Clone, Copy)]
+pub enum Host {
+    /// The process `aspen-node`.
+    AspenNode,
+    /// A user's program that embeds the node.
+    Program,
+}
+
+/// What the [`Host`] of a node passes to each start.
 pub struct HostContext {
     /// Controls the process's log filter, and keeps its recent warnings and errors.
     pub logs: LogControl,

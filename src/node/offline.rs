@@ -30,9 +30,9 @@ use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 
-pub use self::advice::Host;
 use self::advice::JoinsBy;
 use super::data_dir::{self, DataDirError};
+pub use crate::Host;
 
 /// The result of an offline command such as `verify` or `repair`: its output, and whether it succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,8 +29,8 @@ use aspen_transport::Dialer;
 use aspen_transport::ticket::join::JoinTicket;
 use tokio::sync::{Notify, watch};
 
-use self::findings::HostKind;
 pub use self::program::ProgramReloads;
+use crate::Host;
 use crate::config::{Config, KEYS, Loaded};
 use crate::declaration::MemberSettings;
 use crate::entry::ticket_of;
@@ -226,7 +226,7 @@ impl Reload {
         let replica = &self.service.replica;
         let own = self.metadata.node_id();
         let node = own.named(replica.name_of(own).as_deref());
-        let host = if self.source.program.is_some() { HostKind::Program } else { HostKind::Process };
+        let host = if self.source.program.is_some() { Host::Program } else { Host::AspenNode };
         let skipped = findings::skipped_users(&node, host, &self.access.declared());
         for Finding { message, action, .. } in replica.findings.set("skipped_users", skipped) {
             tracing::warn!("{message}; {action}");

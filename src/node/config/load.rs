@@ -88,8 +88,7 @@ fn set_value(figment: &Figment, key: &Key) -> Option<(Value, Origin)> {
 /// it, and the allowed values. It leaves out the value, which may be a secret in the wrong place.
 pub(super) fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
-    let key = schema::find(&path).or_else(|| schema::find_parent(&path));
-    let Some(key) = key else {
+    let Some(key) = schema::find_enclosing(&path) else {
         // No single setting matches the error's path. So the error must be about a table such as `raft`,
         // which was given a value that is not a table. `Layer::origin` needs a setting to describe the
         // source, so pass it the table's first setting.

@@ -28,9 +28,9 @@ pub(super) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
-/// Returns the setting that contains the value at this dotted path, such as `peers` for `peers.0`.
-pub(super) fn find_parent(path: &str) -> Option<&'static Key> {
-    path.rsplit_once('.').and_then(|(parent, _)| find(parent).or_else(|| find_parent(parent)))
+/// Returns the setting that is or contains the value at this dotted path, such as `peers` for `peers.0`.
+pub(super) fn find_enclosing(path: &str) -> Option<&'static Key> {
+    find(path).or_else(|| find_enclosing(path.rsplit_once('.')?.0))
 }
 
 /// Whether `name` is a TOML table that groups settings, such as `raft`.

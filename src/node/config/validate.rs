@@ -15,7 +15,7 @@ use super::keys::KEYS;
 use super::secret_file::{self, Secret};
 use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, Storage,
-    client_sockets, cluster_secret, hiqlite, initial_cluster, print, schema, users,
+    client_sockets, cluster_secret, hiqlite, initial_cluster, listen_addr, print, schema, users,
 };
 use crate::logging;
 
@@ -231,9 +231,7 @@ fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
         _ => {}
     }
     let Some(path) = loaded.config.http_token_path() else {
-        // `to_canonical` makes an IPv4 loopback address count as loopback even in its IPv6 form
-        // (`::ffff:127.0.0.1`).
-        if !http_addr.ip().to_canonical().is_loopback() && !loaded.config.authenticates_clients() {
+        if !listen_addr::is_loopback(*http_addr) && !loaded.config.authenticates_clients() {
             return Err(ConfigError::TokenMissing {
                 http_addr: *http_addr,
                 origin: loaded.origin("http_addr"),

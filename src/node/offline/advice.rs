@@ -6,6 +6,7 @@ use aspen_store::offline::recover::{Recovered, RecoveryPlan};
 use aspen_store::offline::verify::Report;
 use aspen_store::suggest::quoted;
 
+use crate::Host;
 use crate::startup::banner::reachable;
 
 /// How a node with an empty data directory joins a cluster.
@@ -14,14 +15,6 @@ pub(super) enum JoinsBy {
     /// The node joins by itself, because the setting `peers` or `initial_cluster` lists the members.
     List,
     Ticket,
-}
-
-/// What runs the node, and so has the commands that the instructions name.
-#[derive(Clone, Copy)]
-pub enum Host {
-    AspenNode,
-    /// A user's program, which lends out the commands.
-    Program,
 }
 
 impl Host {

@@ -7,20 +7,12 @@ use aspen_model::Severity;
 use aspen_model::status::Finding;
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
+use crate::Host;
 use crate::config::shown_password_file;
 
 /// The most findings that a node reports about configured users that it skipped for lack of a password. The
 /// number is limited because the node includes these findings in every status report.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
-
-/// What runs the node, and so how an operator reloads or restarts it.
-#[derive(Clone, Copy)]
-pub(super) enum HostKind {
-    /// The process `aspen-node`.
-    Process,
-    /// A program that embeds the node.
-    Program,
-}
 
 /// Builds the `aspen doctor` finding that this node refused its last settings reload. The reason is only
 /// logged and not included here, because it may quote a setting, and every client can read findings.
@@ -33,19 +25,19 @@ pub(super) fn refused(node: &str) -> Finding {
 }
 
 /// Builds the finding that a reload has changed `settings`, which the node reads only when it starts.
-pub(super) fn restart_needed(node: &str, host: HostKind, settings: &[&str]) -> Option<Finding> {
+pub(super) fn restart_needed(node: &str, host: Host, settings: &[&str]) -> Option<Finding> {
     let message = format!(
         "node {node} has changed settings that take effect only after a restart: {}",
         settings.join(", ")
     );
     let action = match host {
-        HostKind::Process => "restart it (`systemctl restart aspen`), one member at a time",
-        HostKind::Program => "restart the program that embeds it, one member at a time",
+        Host::AspenNode => "restart it (`systemctl restart aspen`), one member at a time",
+        Host::Program => "restart the program that embeds it, one member at a time",
     };
     (!settings.is_empty()).then(|| Finding::new(Severity::Warning, "restart_needed", message, action))
 }
 
-pub(super) fn skipped_users(node: &str, host: HostKind, declared: &Declared) -> Vec<Finding> {
+pub(super) fn skipped_users(node: &str, host: Host, declared: &Declared) -> Vec<Finding> {
     let findings = declared.skipped.iter().take(SKIPPED_USERS_MAX_COUNT).map(|(user, SkippedUser { path, .. })| {
         let message = format!(
             "node {node} skips the declared user {user}, because its password_file {} is missing or empty",
@@ -58,9 +50,9 @@ pub(super) fn skipped_users(node: &str, host: HostKind, declared: &Declared) -> 
 
 /// Says how to supply a missing password. A `password_file` without a directory usually names a systemd
 /// credential.
-fn password_advice(host: HostKind, path: &Path) -> String {
+fn password_advice(host: Host, path: &Path) -> String {
     let name = shown_password_file(path);
-    let steps = if matches!(host, HostKind::Program) {
+    let steps = if matches!(host, Host::Program) {
         "put the password into that file, and have the program that embeds the node reload it".to_owned()
     } else if path.parent() == Some(Path::new("")) && path == Path::new(&name) {
         format!(
@@ -81,10 +73,7 @@ mod tests {
         let said = |file: &str| {
             let skipped =
                 [("ann".to_owned(), SkippedUser { path: file.into(), ..SkippedUser::default() })].into();
-            format!(
-                "{:?}",
-                skipped_users("1", HostKind::Process, &Declared { skipped, ..Declared::default() })
-            )
+            format!("{:?}", skipped_users("1", Host::AspenNode, &Declared { skipped, ..Declared::default() }))
         };
         assert!(!said("NHQ9xsCdu7LVGmiErWjVE9Bymi1YDy6K").contains("NHQ9"));
         assert!(said("aspen.password.kubernetes").contains("LoadCredential=aspen.password.kubernetes"));
@@ -92,7 +81,7 @@ mod tests {
 
     #[test]
     fn only_a_credential_that_the_unit_lacks_needs_a_line_there() {
-        let advice = |path| password_advice(HostKind::Process, Path::new(path));
+        let advice = |path| password_advice(Host::AspenNode, Path::new(path));
         assert!(advice("aspen.password.app").contains("`LoadCredential=aspen.password.app`"));
         assert!(!advice("/run/credentials/aspen.service/aspen.password.app").contains("LoadCredential"));
     }
