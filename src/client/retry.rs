@@ -4,6 +4,7 @@
 //! if the response is a definite refusal. In every other case, it may have.
 
 use std::any::Any;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use aspen_model::code;
@@ -147,7 +148,9 @@ impl Again {
 
 /// Describes an endless sequence of pauses, which double from `min` to `max` before jitter is added.
 pub(super) fn backoff(min: Duration, max: Duration) -> ExponentialBuilder {
-    ExponentialBuilder::new().with_min_delay(min).with_max_delay(max).with_jitter().without_max_times()
+    // The default seed is a constant, with which clients that have failed together would retry together.
+    let jittered = ExponentialBuilder::new().with_jitter().with_jitter_seed(RandomState::new().hash_one(()));
+    jittered.with_min_delay(min).with_max_delay(max).without_max_times()
 }
 
 /// Decides what follows an attempt. The reply is an `R`. `also_answer` is an error status whose body is

@@ -9,7 +9,6 @@ use std::time::Duration;
 use aspen_model::KeyValue;
 use backon::BackoffBuilder;
 use bytes::Bytes;
-use uuid::Uuid;
 
 use super::request::Deadline;
 use super::retry::backoff;
@@ -79,9 +78,7 @@ impl KvClient {
     ) -> Result<Result<KeyValue, E>, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let deadline = Deadline::after(self.inner.timeout);
-        // The default seed is a constant, with which writers that have collided would collide again.
-        let seed = Uuid::new_v4().as_u64_pair().1;
-        let mut pauses = backoff(BACKOFF_MIN, BACKOFF_MAX).with_jitter_seed(seed).build();
+        let mut pauses = backoff(BACKOFF_MIN, BACKOFF_MAX).build();
         while !deadline.has_passed() {
             let old = self.get(&key).await?;
             let value = match change(old.as_ref().map(|kv| &*kv.value)) {
