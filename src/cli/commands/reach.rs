@@ -132,6 +132,8 @@ impl Reach {
 /// Returns what the row of a suggested `command` says about its flags.
 fn how_suggested(command: &str) -> Suggested {
     match Words::of(&shlex::split(command).unwrap_or_default()).parse::<Cli>() {
+        // Its own flags already say where it goes, so it gets only those that it lacks.
+        Ok(_) if command.starts_with('-') => Suggested::WithFlags,
         Ok(cli) => cli.prepare().row.suggested,
         // The value is a placeholder, such as `REVISION`.
         Err(error) if error.kind() == ErrorKind::ValueValidation => Suggested::WithFlags,
@@ -189,6 +191,16 @@ mod tests {
             reach.complete("`aspen member remove 3`, `aspen status`, `aspen context list`"),
             "`aspen --context b member remove 3`, `aspen --context b --user ann status`, `aspen context list`"
         );
+    }
+
+    #[test]
+    fn a_command_with_flags_of_its_own_gets_none_twice() {
+        for (flags, advice) in [
+            (["aspen", "--context", "b"], "`aspen --context b client add app --token`"),
+            (["aspen", "--addr", "10.0.0.1:1,10.0.0.2:2"], "`aspen --addr NODE_1_ADDRESS init`"),
+        ] {
+            assert_eq!(reach_of(&flags).complete(advice), advice);
+        }
     }
 
     #[test]
