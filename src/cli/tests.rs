@@ -27,9 +27,17 @@ struct Run {
     stderr: String,
 }
 
-/// Runs a command against a fake node. `answer` maps the path and body of each request to a status and a
-/// response body.
+/// Runs a command against a [fake node](fake_node).
 async fn run_on<F>(answer: F, args: &[&str], stdin: &[u8]) -> Run
+where
+    F: Fn(&str, &Json) -> (u16, Json) + Clone + Send + Sync + 'static,
+{
+    run_at(&fake_node(answer).await, args, stdin).await
+}
+
+/// Starts a fake node, and returns its address. `answer` maps the path and body of each request to a status
+/// and a response body.
+async fn fake_node<F>(answer: F) -> String
 where
     F: Fn(&str, &Json) -> (u16, Json) + Clone + Send + Sync + 'static,
 {
@@ -44,7 +52,7 @@ where
         (StatusCode::from_u16(status).unwrap(), axum::Json(reply))
     });
     tokio::spawn(async move { axum::serve(listener, router).await });
-    run_at(&address, args, stdin).await
+    address
 }
 
 async fn run_at(address: &str, args: &[&str], mut stdin: &[u8]) -> Run {

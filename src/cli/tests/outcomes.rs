@@ -48,3 +48,34 @@ async fn error_after_an_applied_write_is_no_refusal() {
     assert_eq!(run.exit, Exit::OutcomeUnknown);
     assert!(!run.stderr.contains("may or may not"), "{}", run.stderr);
 }
+
+// The file system of macOS refuses such a name.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn backup_whose_name_is_not_utf8_is_restored_and_checked() {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(OsStr::from_bytes(b"\xff.aspen"));
+    let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/backup_file/seed-some");
+    std::fs::copy(backup, &file).unwrap();
+    let answer = |path: &str, _: &Json| match path {
+        "/cluster" => refused(400, "bad_request"),
+        _ => (200, json!({"revision": 7, "succeeded": true, "results": [], "replayed": false})),
+    };
+    let address = fake_node(answer).await;
+    for command in ["restore", "--json backup --check"] {
+        let words = ["aspen", "--addr", address.as_str()].into_iter().chain(command.split(' '));
+        let cli = Cli::parse_from(words.map(OsStr::new).chain([file.as_os_str()]));
+        let terminal = Terminal {
+            stdin: &mut std::io::empty(),
+            stdout: &mut std::io::sink(),
+            stderr: &mut std::io::sink(),
+            is_interactive: false,
+            shows_report: false,
+            colours: Colours::default(),
+        };
+        assert_eq!(run(cli, None, terminal).await, Exit::Done, "{command}");
+    }
+}

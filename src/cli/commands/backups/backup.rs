@@ -11,6 +11,7 @@ mod follow;
 mod holes;
 mod list;
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ const VERBS: [&str; 9] = ["list", "ls", "check", "verify", "follow", "status", "
 /// The JSON summary of a verified backup, which is printed with `--json`.
 #[derive(Serialize)]
 struct BackupSummary<'a> {
-    file: &'a Path,
+    file: Cow<'a, str>,
     cluster_id: Option<String>,
     node_id: u64,
     created_ms: u64,
@@ -56,7 +57,7 @@ impl<'a> BackupSummary<'a> {
     fn new(verified: &Whole, file: &'a Path) -> Self {
         let BackupHeader { origin, revision, keys } = verified.header;
         Self {
-            file,
+            file: file.to_string_lossy(),
             cluster_id: origin.cluster_id.map(|id| id.to_string()),
             node_id: origin.node_id.0,
             created_ms: origin.created_ms,

@@ -227,8 +227,9 @@ fn print(
 ) -> Result<(), Failure> {
     let BackupHeader { keys, revision, .. } = *header;
     let now = reply.write.revision;
+    let file = path.to_string_lossy();
     let mut done =
-        serde_json::json!({ "file": path, "keys": keys, "backup_revision": revision, "revision": now });
+        serde_json::json!({ "file": file, "keys": keys, "backup_revision": revision, "revision": now });
     if let Some(report) = &reply.report {
         done["report"] = serde_json::json!(report);
     }

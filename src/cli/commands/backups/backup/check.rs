@@ -63,7 +63,7 @@ fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exi
             }
             Err(error) => {
                 print(error.to_string());
-                singles.push(json!({ "file": path, "fault": error.to_string() }));
+                singles.push(json!({ "file": path.to_string_lossy(), "fault": error.to_string() }));
                 failure.get_or_insert(error);
             }
         }
