@@ -2,7 +2,7 @@
 //! explanation that fits is the only one.
 
 use aspen_client::token::{HttpToken, HttpTokenError};
-use aspen_client::{Address, BuildError, ClientError, ContextError, Unreached};
+use aspen_client::{BuildError, ClientError, ContextError};
 use aspen_model::code;
 use aspen_transport::ticket::is_ticket;
 
@@ -10,10 +10,8 @@ use super::readiness;
 use super::sources::{Setting, Source};
 use super::token_file::{find_pending, refuses_credentials};
 use crate::connection::Target;
-use crate::connection::local_node::LocalNode;
 use crate::connection::local_node::error::LocalNodeError;
 use crate::failure::{Failure, Unanswered};
-use crate::host;
 use crate::words::quoted;
 
 /// The advice for a client's token that the cluster does not know. The node's own advice is a command that
@@ -28,7 +26,7 @@ const JOB_ADVICE: &str = "pass --context or --addr in the job, to name the clust
 
 impl Target {
     pub(crate) async fn explain(&self, failure: Failure) -> Failure {
-        let failure = readiness::explain(advise_on_local_node(failure)).await;
+        let failure = readiness::explain(failure).await;
         self.explain_sources(self.explain_local_files(self.explain_token_file(failure)))
     }
 
@@ -136,24 +134,4 @@ impl Target {
             _ => None,
         }
     }
-}
-
-/// If the host's node or the node on this machine was not reached, says how to check it.
-fn advise_on_local_node(failure: Failure) -> Failure {
-    let Some(ClientError::Unreachable { tried, cause, outcome_unknown: None, .. }) = failure.cause() else {
-        return failure;
-    };
-    let is_local =
-        |only: &Address| only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address();
-    let advice = match (host::node(), cause) {
-        (Some(node), Unreached::Denied) if tried.contains(&node.socket) => {
-            "run the command as the program's user, or as root"
-        }
-        (Some(node), _) if tried.contains(&node.socket) => host::NO_ANSWER_ADVICE,
-        (None, Unreached::Refused) if matches!(&tried[..], [only] if is_local(only)) => {
-            "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster"
-        }
-        _ => return failure,
-    };
-    failure.with_advice(advice)
 }

@@ -8,11 +8,13 @@ use aspen_backup::error::storage::{Cause, StorageError};
 use aspen_client::environment::PasswordFileError;
 use aspen_client::secret_file::SecretFileError;
 use aspen_client::token::HttpTokenError;
-use aspen_client::{BuildError, ClientError, ContextError, EnvError};
+use aspen_client::{Address, BuildError, ClientError, ContextError, EnvError, Unreached};
 use aspen_model::code;
 use aspen_model::json::FormError;
 
+use crate::connection::local_node::LocalNode;
 use crate::failure::{Exit, Failure};
+use crate::host;
 use crate::words::quoted;
 
 /// The advice for a missing or wrong token. The node's own advice names an HTTP header.
@@ -68,7 +70,26 @@ fn advice_for(error: &ClientError) -> String {
         (ClientError::OtherCluster { address, found, is_remembered: true, .. }, _) => {
             format!("{advice}: `aspen --addr {} --cluster-id {found} status`", quoted(address.to_string()))
         }
+        (ClientError::Unreachable { tried, cause, outcome_unknown: None, .. }, _) => {
+            advice_on_local_node(tried, *cause).unwrap_or(advice).to_owned()
+        }
         _ => advice.to_owned(),
+    }
+}
+
+/// If the host's node or the node on this machine was not reached, says how to check it.
+fn advice_on_local_node(tried: &[Address], cause: Unreached) -> Option<&'static str> {
+    let is_local =
+        |only: &Address| only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address();
+    match (host::node(), cause) {
+        (Some(node), Unreached::Denied) if tried.contains(&node.socket) => {
+            Some("run the command as the program's user, or as root")
+        }
+        (Some(node), _) if tried.contains(&node.socket) => Some(host::NO_ANSWER_ADVICE),
+        (None, Unreached::Refused) if matches!(tried, [only] if is_local(only)) => Some(
+            "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",
+        ),
+        _ => None,
     }
 }
 

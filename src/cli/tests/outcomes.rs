@@ -79,3 +79,12 @@ async fn backup_whose_name_is_not_utf8_is_restored_and_checked() {
         assert_eq!(run(cli, None, terminal).await, Exit::Done, "{command}");
     }
 }
+
+#[tokio::test]
+async fn failure_has_the_advice_on_a_stopped_local_node_from_its_start() {
+    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let builder = aspen_client::KvClient::builder().address(closed.into());
+    let client = builder.timeout(std::time::Duration::from_millis(500)).build().unwrap();
+    let advice = Failure::from(client.health().await.unwrap_err()).body.action;
+    assert!(advice.contains("`systemctl status aspen`"), "{advice}");
+}
