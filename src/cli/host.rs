@@ -85,7 +85,7 @@ pub(crate) fn reword_json(json: &str) -> String {
 }
 
 fn reword_for(name: &str, text: &str) -> String {
-    let text = REPLACED.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new));
+    let text = REPLACED.iter().fold(text.to_owned(), |text, (old, new)| replace_unquoted(&text, old, new));
     let (mut reworded, mut rest) = (String::new(), text.as_str());
     while let Some(start) = rest.find("aspen") {
         reworded.push_str(&rest[..start]);
@@ -106,10 +106,17 @@ fn reword_for(name: &str, text: &str) -> String {
     reworded + rest
 }
 
+fn replace_unquoted(text: &str, old: &str, new: &str) -> String {
+    let mut parts = text.split(old);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |done, part| format!("{done}{}{part}", if ends_in_quotes(&done) { old } else { new }))
+}
+
 /// Whether `text` ends inside a quoted argument of a command in backticks. Such an argument is the user's
 /// text.
 fn ends_in_quotes(text: &str) -> bool {
-    let text = text.replace("\\`", "").replace("\\'", "");
+    // An escaped backslash goes first, because it does not escape the quote after it.
+    let text = text.replace(r"'\\'", "").replace(r"\`", "").replace(r"\'", "");
     let command = text.rsplit('`').next().unwrap_or_default();
     text.matches('`').count() % 2 == 1 && command.matches('\'').count() % 2 == 1
 }
@@ -137,6 +144,15 @@ mod tests {
         assert_eq!(reword_for("app", quoted), reworded);
         let prose = "aspen was suspended, an upgraded `aspen` wrote /var/lib/aspen and monday.aspen there";
         assert_eq!(reword_for("app store", prose), prose);
+    }
+
+    #[test]
+    fn a_quoted_argument_is_never_reworded() {
+        for argument in [r"a\ | aspen b", r"it's\`aspen b", "a or ASPEN_PASSWORD"] {
+            let argument = crate::words::quoted(argument);
+            let advice = format!("run `aspen client rotate {argument}`, or set ASPEN_PASSWORD");
+            assert_eq!(reword_for("app", &advice), format!("run `app client rotate {argument}`"));
+        }
     }
 
     #[test]
