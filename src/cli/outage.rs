@@ -40,7 +40,8 @@ impl Outage {
         error: ClientError,
     ) -> Result<(), ClientError> {
         // A waiter that has lost its place in a lock's queue joins the queue again.
-        if self.has_timeout || !(error.is_outage() || matches!(error, ClientError::OutOfQueue { .. })) {
+        let is_out_of_queue = matches!(error, ClientError::OutOfQueue { .. });
+        if self.has_timeout || !(error.is_outage() || is_out_of_queue) {
             return Err(error);
         }
         if std::mem::replace(&mut self.failed_at, Instant::now()).elapsed() > OUTAGE_GAP {
@@ -50,7 +51,9 @@ impl Outage {
         if !self.reported.contains(&other) {
             self.reported.push(other);
             let warning = if other.is_some() { "warning: " } else { "" };
-            terminal.note(&format!("{warning}{error}; still trying"));
+            let note = format!("{warning}{error}; still trying");
+            // That error names the lock's key. The others may quote a node's advice.
+            if is_out_of_queue { terminal.note_with_names(&note) } else { terminal.note(&note) }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
         Ok(())

@@ -97,8 +97,8 @@ impl Terminal<'_> {
         if self.is_interactive { printable::line(&text) } else { text }
     }
 
-    /// Prints a note to the standard error, with any passwords hidden. With `--json`, the note is a line of
-    /// JSON.
+    /// Prints a note to the standard error, with any passwords hidden and its advice reworded for a host.
+    /// With `--json`, the note is a line of JSON.
     pub(crate) fn note(&mut self, text: &str) {
         self.note_with_keys(&host::reword(&printable::without_passwords(text)));
     }

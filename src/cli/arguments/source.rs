@@ -98,8 +98,9 @@ impl SourceArgs {
             if let Ok(metadata) = path.metadata()
                 && metadata.is_file()
                 && let Err(exposed) = secret_file::check_mode(path, &metadata, credentials_dir.as_deref())
+                && !terminal.is_json()
             {
-                terminal.remark(&exposed.to_string());
+                terminal.note_with_names(&exposed.to_string());
             }
         }
     }

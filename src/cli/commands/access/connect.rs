@@ -145,7 +145,10 @@ impl Run for ConnectArgs {
             TunnelEvent::Members(members) => {
                 let text = members.to_string();
                 if let Err(error) = replace_file(&RealDisk, &dir.join(MEMBERS_FILE), text.as_bytes()) {
-                    terminal.note(&format!("cannot save the member list in {}: {error}", dir.display()));
+                    terminal.note_with_names(&format!(
+                        "cannot save the member list in {}: {error}",
+                        dir.display()
+                    ));
                 }
             }
         };

@@ -147,7 +147,7 @@ impl Run for BackupArgs {
     fn row(&self) -> Row {
         let is_offline = self.check || self.list;
         let is_piped = self.file.as_os_str() == "-" && !is_offline && !self.follow;
-        let output = if is_piped { Output::Secret } else { Output::Report };
+        let output = if is_piped { Output::Secret } else { Output::Data };
         Row::new(Contact::unless_offline(is_offline), Effect::Ordinary, output, Writing::Incidental)
     }
 

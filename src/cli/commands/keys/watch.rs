@@ -311,7 +311,7 @@ impl Watcher<'_, '_> {
         let status = self.job.insert(Job::start(command, "UNDER_ASPEN_WATCH", STOP_TIMEOUT)?).wait().await?;
         self.job = None;
         if !status.success() {
-            self.terminal.note(&format!(
+            self.terminal.note_with_names(&format!(
                 "the command {} failed for revision {revision} ({status})",
                 program.display()
             ));

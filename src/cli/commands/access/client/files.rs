@@ -135,7 +135,7 @@ fn write_ca(terminal: &mut Terminal<'_>, directory: &Path, pem: &str) -> io::Res
     let old = match read_certificates(&path) {
         Err(error) if has_content => {
             draft.persist(&path)?;
-            terminal.note(&format!(
+            terminal.note_with_names(&format!(
                 "warning: replaced a file that may have had other CAs, because {error}. If the program needs another CA too, add it again"
             ));
             return Ok(());
@@ -148,7 +148,7 @@ fn write_ca(terminal: &mut Terminal<'_>, directory: &Path, pem: &str) -> io::Res
     }
     if old.iter().any(|ca| !trusted.contains(ca)) {
         let path = path.display();
-        terminal.note(&if is_kept {
+        terminal.note_with_names(&if is_kept {
             format!("warning: kept {path}, which also has a CA that this command does not trust. Unless the cluster is changing to that CA, take it out of the file")
         } else {
             format!("warning: replaced {path}, which had a CA that this command does not trust. If the program needs that CA too, add it again")

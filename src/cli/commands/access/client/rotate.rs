@@ -253,7 +253,7 @@ impl Rotation<'_> {
         if let Some(directory) = &self.out
             && let Err(reason) = save_ca(terminal, self.target, directory)
         {
-            terminal.note(&format!("wrote no ca.pem: {reason}"));
+            terminal.note_with_names(&format!("wrote no ca.pem: {reason}"));
         }
         let json = serde_json::json!({ "rotated": name, "token_file": path.to_string_lossy() });
         terminal.result(
@@ -263,7 +263,7 @@ impl Rotation<'_> {
         if let Some(own) = self.own_file().filter(|own| own != path)
             && self.client.admin().clients().await.is_err_and(|error| refuses_credentials(&error))
         {
-            terminal.note(&format!(
+            terminal.note_with_names(&format!(
                 "warning: the old token is in {}, which you use. Copy the new one there",
                 own.display()
             ));

@@ -38,8 +38,10 @@ pub(super) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Resu
         terminal.table(&["CHAIN", "FROM", "TO", "SIZE"], rows)?;
         holes.iter().try_for_each(|hole| terminal.line(&holes::line(hole)))?;
     } else if backups.is_empty() {
-        terminal
-            .note(&format!("there are no backups with generated names in {}", directory.path().display()));
+        terminal.note_with_names(&format!(
+            "there are no backups with generated names in {}",
+            directory.path().display()
+        ));
     }
     Ok(Exit::Done)
 }
