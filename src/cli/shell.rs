@@ -36,8 +36,8 @@ use crate::connection::{Target, password};
 use crate::failure::{Exit, Failure};
 use crate::job::cannot_run;
 use crate::syntax;
+use crate::terminal::Terminal;
 use crate::terminal::colour::{Colours, FAINT, STRONG};
-use crate::terminal::{Terminal, colour};
 
 /// Longest timeout of the health request that the shell sends at startup to see which cluster answers. It
 /// leaves time to try a second member if the first is unresponsive.
@@ -122,12 +122,7 @@ impl Shell {
                     let addresses: Vec<_> = self.target.addresses().iter().map(ToString::to_string).collect();
                     terminal.line(&format!("cluster {cluster_id} at {}", addresses.join(", ")))?;
                 }
-                let state = colour::state(health.state.as_str());
-                terminal.highlighted(
-                    &format!("node {}: ", health.node_id),
-                    state,
-                    &format!(" ({})", health.detail),
-                )?;
+                terminal.node_state(health.node_id, health.state, &health.detail)?;
             }
             Err(error) if self.target.login.is_some() && error.code() == code::UNAUTHENTICATED => {
                 return Err(error.into());

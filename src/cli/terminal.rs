@@ -20,8 +20,8 @@ use std::path::Path;
 
 use anstyle::Style;
 use aspen_client::printable;
-use aspen_model::KeyValue;
 use aspen_model::json::{Encoding, ErrorBody, ErrorForm, FormError, KeyValueForm};
+use aspen_model::{KeyValue, NodeId, NodeState};
 use bytesize::ByteSize;
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
@@ -90,6 +90,11 @@ impl Terminal<'_> {
     ) -> Result<(), Failure> {
         let [before, text, after] = [before, text, after].map(|part| self.shown(part));
         Ok(writeln!(self.stdout, "{before}{}{after}", self.colours.out(style, &text))?)
+    }
+
+    /// Prints a node's state in its colour, with the node's own `detail`.
+    pub(crate) fn node_state(&mut self, id: NodeId, state: NodeState, detail: &str) -> Result<(), Failure> {
+        self.highlighted(&format!("node {id}: "), colour::state(state.as_str()), &format!(" ({detail})"))
     }
 
     fn shown(&self, text: &str) -> String {

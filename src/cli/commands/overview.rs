@@ -14,7 +14,7 @@ use bytesize::ByteSize;
 use indicatif::HumanDuration;
 
 use crate::failure::{Exit, Failure};
-use crate::terminal::{NONE, Terminal, colour};
+use crate::terminal::{NONE, Terminal};
 
 pub(super) fn exit_for_state(status: &ClusterStatus) -> Exit {
     if status.state == NodeState::Serving { Exit::Done } else { Exit::Unavailable }
@@ -29,15 +29,6 @@ pub(super) fn print_members_below(
     }
     terminal.line("")?;
     print_members(terminal, status)
-}
-
-pub(super) fn print_state(
-    terminal: &mut Terminal<'_>,
-    status: &ClusterStatus,
-    detail: &str,
-) -> Result<(), Failure> {
-    let state = colour::state(status.state.as_str());
-    terminal.highlighted(&format!("node {}: ", status.node_id), state, &format!(" ({detail})"))
 }
 
 pub(super) fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), Failure> {

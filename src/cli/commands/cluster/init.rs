@@ -3,7 +3,7 @@
 use aspen_client::{Address, ClientError, KvClient, Unreached};
 use aspen_model::ClusterStatus;
 
-use crate::commands::overview::{exit_for_state, print_members_below, print_state, print_summary};
+use crate::commands::overview::{exit_for_state, print_members_below, print_summary};
 use crate::commands::prelude::*;
 use crate::failure::Unanswered;
 use crate::host;
@@ -55,7 +55,7 @@ impl Run for InitArgs {
         if terminal.is_json() {
             terminal.json(&status)?;
         } else {
-            print_state(terminal, &status, &status.detail)?;
+            terminal.node_state(status.node_id, status.state, &status.detail)?;
             print_summary(terminal, &status)?;
             print_members_below(terminal, &status)?;
         }

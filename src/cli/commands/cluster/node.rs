@@ -12,7 +12,6 @@ use clap::Subcommand;
 use super::member_ref::{self, MemberRef};
 use crate::commands::overview::{disk_line, path_cell, role_in};
 use crate::commands::prelude::*;
-use crate::terminal::colour;
 
 /// Inspect and maintain a single node, through any member
 #[derive(Debug, Subcommand)]
@@ -137,8 +136,7 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &MemberReport) 
     let role = role_in(report.state, *role);
     let uptime = human(Duration::from_secs(*uptime_s));
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
-    let state = colour::state(report.state.as_str());
-    terminal.highlighted(&format!("node {id}: "), state, &format!(" ({})", report.detail))?;
+    terminal.node_state(id, report.state, &report.detail)?;
     terminal.line(&format!("{role} in term {term}, version {version}, up for {uptime}"))?;
     terminal.line(&format!(
         "last log index {}, committed {}, applied {} ({lag_entries} behind), snapshot {}",

@@ -10,8 +10,8 @@ use aspen_model::{ClusterStatus, NodeId, NodeState, Severity};
 use self::lost_members::LostMembers;
 use super::stale_context;
 use crate::commands::overview::{
-    disk_state, exit_for_state, path_cell, print_backups, print_members_below, print_state, print_summary,
-    role_in, shown_role,
+    disk_state, exit_for_state, path_cell, print_backups, print_members_below, print_summary, role_in,
+    shown_role,
 };
 use crate::commands::prelude::*;
 use crate::terminal::NONE;
@@ -40,7 +40,8 @@ impl Run for StatusArgs {
             let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
             let mut explanation = status.explanation.clone();
             let remarks = if is_explained { std::mem::take(&mut explanation.remarks) } else { Vec::new() };
-            print_state(terminal, status, &reach.complete_report(&explanation.to_string()))?;
+            let detail = reach.complete_report(&explanation.to_string());
+            terminal.node_state(status.node_id, status.state, &detail)?;
             if let Some(lost) = lost {
                 lost.print(terminal, reach)?;
             }
