@@ -212,13 +212,7 @@ async fn take(client: &KvClient, terminal: &mut Terminal<'_>, args: BackupArgs) 
         stored = store(client, body, format, at, &recipients, &mut output) => stored,
         error = &mut stop => Err(error),
     };
-    let verified = match stored {
-        Ok(verified) => verified,
-        Err(error) => {
-            discard(terminal, output).await;
-            return Err(error);
-        }
-    };
+    let verified = discard_if_failed(terminal, output, stored).await?;
     let path = destination.path();
     // If printing fails, return that error only at the end, so that the cluster is still notified that the
     // backup succeeded.
@@ -340,10 +334,15 @@ async fn report_and_prune(
     Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
 }
 
-/// Removes the incomplete output of a failed command. Without `--json`, prints a note if an S3 upload cannot
-/// be aborted.
-pub(super) async fn discard(terminal: &mut Terminal<'_>, output: destination::Output) {
-    if !output.discard().await && !terminal.is_json() {
-        terminal.note("the incomplete upload could not be aborted, and its parts remain in the store");
+/// Returns `written`, and removes the incomplete `output` if it is a failure. Without `--json`, prints a note
+/// if an S3 upload cannot be aborted.
+pub(super) async fn discard_if_failed<T>(
+    terminal: &mut Terminal<'_>,
+    output: destination::Output,
+    written: Result<T, Failure>,
+) -> Result<T, Failure> {
+    if written.is_err() && !output.discard().await {
+        terminal.remark("the incomplete upload could not be aborted, and its parts remain in the store");
     }
+    written
 }

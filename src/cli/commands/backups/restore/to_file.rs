@@ -12,7 +12,7 @@ use aspen_backup::stored::{Stored, warn_of_conversion};
 use aspen_model::key_count;
 
 use super::RestoreArgs;
-use crate::commands::backups::backup::{discard, interruption};
+use crate::commands::backups::backup::{discard_if_failed, interruption};
 use crate::failure::{Exit, Failure};
 use crate::terminal::Terminal;
 
@@ -46,13 +46,7 @@ pub(super) async fn run(
         written = rewrite(&source, adjust, &recipients, &mut output) => written.map_err(Failure::from),
         error = interruption(&destination) => Err(error),
     };
-    let header = match written {
-        Ok(header) => header,
-        Err(error) => {
-            discard(terminal, output).await;
-            return Err(error);
-        }
-    };
+    let header = discard_if_failed(terminal, output, written).await?;
     warn_of_conversion(&mut terminal.notes(), &source);
     if skips_users {
         terminal.note("warning: the output has no users, roles and clients, so a restore of it does not enable authentication");
