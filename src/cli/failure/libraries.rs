@@ -13,6 +13,7 @@ use aspen_model::code;
 use aspen_model::json::FormError;
 
 use crate::connection::local_node::LocalNode;
+use crate::connection::password;
 use crate::failure::{Exit, Failure};
 use crate::host;
 use crate::words::quoted;
@@ -150,10 +151,7 @@ impl From<SecretFileError> for Failure {
 
 impl From<PasswordError> for Failure {
     fn from(error: PasswordError) -> Self {
-        Self::bad_input(
-            format!("the password cannot be used: {error}"),
-            "repeat the command with a password of one line",
-        )
+        Self::bad_input(format!("the password cannot be used: {error}"), password::REPEAT_ADVICE)
     }
 }
 

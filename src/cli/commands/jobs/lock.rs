@@ -228,13 +228,9 @@ fn explain(reason: NotStarted, name: &[u8], exit_code: u8) -> Failure {
                 .with_exit(Exit::of_code(exit_code))
         }
         NotStarted::Lost(reason) => lost(name, &reason),
-        NotStarted::Failed(ClientError::BadLastStart { key, problem, .. }) => Failure::bad_input(
-            format!(
-                "the key {} should hold the last start, but {problem}; the command was not run",
-                readable(&key)
-            ),
-            "check the members' clocks with `aspen doctor`, and delete that key, or choose another name",
-        ),
+        NotStarted::Failed(error @ ClientError::BadLastStart { .. }) => {
+            Failure::bad_input(format!("{error}; the command was not run"), error.action())
+        }
         NotStarted::Failed(error) => error.into(),
     }
 }

@@ -136,8 +136,7 @@ impl Connection {
     /// `--endpoints`, because the default ports of the two programs differ.
     pub(super) fn etcdctl(&self, command: &Words) -> Option<String> {
         let target = self.target()?;
-        let endpoints: Vec<_> = target.addresses().iter().map(ToString::to_string).collect();
-        let words = Words::of(&["etcdctl", "--endpoints", &endpoints.join(",")])
+        let words = Words::of(&["etcdctl", "--endpoints", &target.address_list()])
             .flag("--cacert", target.ca_cert.as_ref())
             .flag("--cert", target.cert.as_ref())
             .flag("--key", target.cert_key.as_ref().or(target.cert.as_ref()))
