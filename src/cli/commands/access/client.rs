@@ -19,7 +19,6 @@ use crate::arguments::home_path;
 use crate::arguments::mistakes::refuse_star;
 use crate::commands::Reach;
 use crate::commands::prelude::*;
-use crate::connection::Target;
 use crate::terminal::readable;
 use crate::words::Words;
 
@@ -181,7 +180,7 @@ impl Run for ClientCommand {
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
         let Session { client, target, reach, .. } = session;
         match self {
-            Self::Add(args) => Box::pin(add(client, terminal, target, args)).await?,
+            Self::Add(args) => Box::pin(add(session, terminal, args)).await?,
             Self::List => list(client, terminal, reach).await?,
             Self::Show { name } => show(client, terminal, name).await?,
             Self::Change(args) => Box::pin(change(client, terminal, args)).await?,
@@ -198,12 +197,8 @@ impl Run for ClientCommand {
     }
 }
 
-async fn add(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    target: &Target,
-    args: AddClientArgs,
-) -> Result<(), Failure> {
+async fn add(session: &Session, terminal: &mut Terminal<'_>, args: AddClientArgs) -> Result<(), Failure> {
+    let Session { client, target, .. } = session;
     let AddClientArgs { name, prefix, read_prefix, range, role, read_only, token, out, public_key, ttl } =
         args;
     let files = match out {

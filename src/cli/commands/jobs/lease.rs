@@ -71,15 +71,13 @@ impl Run for LeaseCommand {
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
-        let Session { client, target, .. } = session;
+        let client = &session.client;
         match self {
             Self::Grant { ttl } => {
                 let granted = client.grant_lease(ttl, None).await?;
                 terminal.result(&Leased::new(&granted, granted.lease), &format!("{:x}", granted.lease))?;
             }
-            Self::KeepAlive { id } => {
-                return keep_alive(client, terminal, Outage::new(target.timeout), id).await;
-            }
+            Self::KeepAlive { id } => return keep_alive(session, terminal, id).await,
             Self::Show { id } => {
                 let lease = client.lease(id).await.map_err(|error| explain_id(error, id))?;
                 if terminal.is_json() {
@@ -144,12 +142,9 @@ fn row_of(LeaseLeftForm { lease, ttl_s, left_s, keys, .. }: &LeaseLeftForm) -> V
     vec![format!("{lease:x}"), left, ttl, Vec::from_iter(shown.chain(more)).join(", ")]
 }
 
-async fn keep_alive(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    mut outage: Outage,
-    id: u64,
-) -> Result<Exit, Failure> {
+async fn keep_alive(session: &Session, terminal: &mut Terminal<'_>, id: u64) -> Result<Exit, Failure> {
+    let client = &session.client;
+    let mut outage = Outage::new(session.target.timeout);
     let mut renewed = client.renew_lease(id).await.map_err(|error| explain_id(error, id))?;
     loop {
         terminal

@@ -60,7 +60,7 @@ impl Run for UiArgs {
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
         let Session { client, target, reach, .. } = session;
         if self.serve {
-            return Box::pin(serve(client, terminal, target, &self)).await;
+            return Box::pin(serve(session, terminal, &self)).await;
         }
         let member = find_member(client, target).await?;
         show(terminal, &format!("{member}/"), &self).await?;
@@ -75,12 +75,8 @@ impl Run for UiArgs {
     }
 }
 
-async fn serve(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    target: &Target,
-    args: &UiArgs,
-) -> Result<Exit, Failure> {
+async fn serve(session: &Session, terminal: &mut Terminal<'_>, args: &UiArgs) -> Result<Exit, Failure> {
+    let Session { client, target, .. } = session;
     ensure_tcp_users_are_known().map_err(|error| {
         Failure::usage(
             "needs_linux",
