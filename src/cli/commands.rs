@@ -110,7 +110,8 @@ commands! {
         "node" => Node(cluster::node::NodeCommand), "Inspect and maintain a single node";
         #[command(subcommand)]
         "peer" => Peer(cluster::peer::PeerCommand), "List or remove a node's peers, or update their addresses";
-        "upgrade" => Upgrade(cluster::upgrade::UpgradeArgs), "Finish an upgrade of the cluster";
+        #[command(subcommand)]
+        "upgrade" => Upgrade(cluster::upgrade::UpgradeCommand), "Finish an upgrade of the cluster";
     }
     "Other commands" {
         "completion" => Completion(completion::CompletionArgs), "Print a completion script for your shell";

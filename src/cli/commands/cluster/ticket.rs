@@ -64,7 +64,10 @@ impl Run for TicketArgs {
                 let ticket = client.admin().peers().await?.ticket;
                 terminal.result(&serde_json::json!({ "ticket": ticket }), &ticket)?;
             }
-            Some(TicketCommand::New { ttl, uses }) => new(client, terminal, ttl, uses).await?,
+            Some(TicketCommand::New { ttl, uses }) => {
+                let made = client.admin().new_ticket(ttl, uses).await?;
+                terminal.result(&made, &made.ticket)?;
+            }
             Some(TicketCommand::List) => list(client, terminal).await?,
             Some(TicketCommand::Revoke { id }) => {
                 client.admin().revoke_ticket(id).await?;
@@ -73,11 +76,6 @@ impl Run for TicketArgs {
         }
         Ok(Exit::Done)
     }
-}
-
-async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), Failure> {
-    let made = client.admin().new_ticket(ttl_s, uses).await?;
-    terminal.result(&made, &made.ticket)
 }
 
 async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), Failure> {

@@ -5,23 +5,16 @@ use clap::Subcommand;
 use crate::commands::prelude::*;
 
 /// Finish an upgrade of the cluster
-#[derive(Debug, Args)]
-pub(crate) struct UpgradeArgs {
-    #[command(subcommand)]
-    command: UpgradeCommand,
-}
-
-/// The commands of `aspen upgrade`.
 #[derive(Debug, Subcommand)]
-enum UpgradeCommand {
+pub(crate) enum UpgradeCommand {
     /// End the downgrade window and raise the cluster version now; the previous release cannot be reinstalled
     /// afterwards
     Finalize,
 }
 
-impl Run for UpgradeArgs {
+impl Run for UpgradeCommand {
     fn row(&self) -> Row {
-        let UpgradeCommand::Finalize = self.command;
+        let Self::Finalize = self;
         Row::new(Contact::LogsIn, Effect::Administers, Output::Report, Writing::Once)
     }
 
