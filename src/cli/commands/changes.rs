@@ -1,5 +1,6 @@
 //! Writes the changes of a plan, and reports them. `aspen undo`, `aspen import` of files and `aspen restore`
 //! of selected keys end this way.
+
 mod report;
 
 use aspen_backup::selection::{Selection, Selector};

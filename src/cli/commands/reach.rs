@@ -7,7 +7,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use aspen_client::printable::may_be_secret;
-use clap::Parser;
 use clap::error::ErrorKind;
 
 use super::Cli;

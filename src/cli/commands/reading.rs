@@ -1,6 +1,5 @@
 //! Reads keys as of a single revision, from the cluster or from a backup.
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use aspen_backup::chain::is_chain;

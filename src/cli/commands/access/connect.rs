@@ -138,9 +138,9 @@ impl Run for ConnectArgs {
             }
             TunnelEvent::Refused(user) => {
                 terminal.note(&format!(
-                "closed the connection of {user}; to give all users of this machine the client's permissions, \
-                 pass --open-to-local-users (on NixOS, set services.aspen.connect.openToLocalUsers)"
-            ));
+                    "closed the connection of {user}; to give all users of this machine the client's permissions, \
+                     pass --open-to-local-users (on NixOS, set services.aspen.connect.openToLocalUsers)"
+                ));
             }
             TunnelEvent::Members(members) => {
                 let text = members.to_string();

@@ -123,16 +123,16 @@ impl Run for ContextCommand {
             Self::Add { name, replace } => {
                 let context = checked(target.typed.clone())?;
                 let is_current = change(|saved| {
-                let dropped = saved.get(&name).ok().and_then(|old| dropped_flag(&old, &context));
-                if saved.insert(&name, &context) && !replace {
-                    return Err(Failure::usage("bad_context", format!("the context {name} already exists; nothing was saved"), "choose another name, add --replace, or use `aspen context change`"));
-                }
-                if let Some(flag) = dropped {
-                    return Err(Failure::usage("bad_context", format!("the new context would lack the {flag} that {name} has now; nothing was saved"), "to change some settings and keep the others, use `aspen context change`. To drop that one, run `aspen context remove` first"));
-                }
-                Ok(saved.current.as_ref() == Some(&name))
-            })
-            .await?;
+                    let dropped = saved.get(&name).ok().and_then(|old| dropped_flag(&old, &context));
+                    if saved.insert(&name, &context) && !replace {
+                        return Err(Failure::usage("bad_context", format!("the context {name} already exists; nothing was saved"), "choose another name, add --replace, or use `aspen context change`"));
+                    }
+                    if let Some(flag) = dropped {
+                        return Err(Failure::usage("bad_context", format!("the new context would lack the {flag} that {name} has now; nothing was saved"), "to change some settings and keep the others, use `aspen context change`. To drop that one, run `aspen context remove` first"));
+                    }
+                    Ok(saved.current.as_ref() == Some(&name))
+                })
+                .await?;
                 terminal.result(&json!({ "added": name }), &format!("context {name} is saved"))?;
                 if !is_current && terminal.is_interactive {
                     terminal.note(&format!("to make it the default, run `aspen context use {name}`"));

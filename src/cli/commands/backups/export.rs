@@ -1,7 +1,6 @@
 //! `aspen export`.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use aspen_backup::export::directory::{Exported, Prepared};

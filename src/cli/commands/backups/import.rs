@@ -1,5 +1,6 @@
 //! `aspen import`. [`aspen_backup::import`] copies a running etcd, and the module [`files`] applies an
 //! export.
+
 mod files;
 
 use std::cell::RefCell;

@@ -1,6 +1,7 @@
 //! `aspen restore`. Without other flags, [`aspen_backup::restore`] replaces all keys and leases of the
 //! cluster. With `--prefix`, `--key` or `--match`, the module [`selected`] restores only the matching keys
 //! instead.
+
 mod selected;
 mod to_file;
 

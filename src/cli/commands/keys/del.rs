@@ -7,8 +7,8 @@ use aspen_backup::selection::longer_names;
 use aspen_client::{Deleted, KvClient};
 use aspen_model::{KeyRange, RangeRequest, code, key_count};
 
-use crate::arguments::mistakes::refuse_star;
-use crate::arguments::{bytes, mistakes};
+use crate::arguments::bytes;
+use crate::arguments::mistakes::{longer_name, refuse_star};
 use crate::commands::prelude::*;
 use crate::commands::reading::no_such_key;
 use crate::terminal::readable;
@@ -87,7 +87,7 @@ async fn refuse_longer_names(client: &KvClient, prefix: &[u8]) -> Result<(), Fai
             found => found?,
         };
         if let Some(kv) = found.range.kvs.first() {
-            return Err(mistakes::longer_name(&kv.key));
+            return Err(longer_name(&kv.key));
         }
     }
     Ok(())

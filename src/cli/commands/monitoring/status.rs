@@ -1,4 +1,5 @@
 //! `aspen status`.
+
 mod lost_members;
 
 use std::collections::BTreeSet;

@@ -3,8 +3,7 @@
 //! A node under systemd answers on its [readiness socket](crate::connection::readiness). Other nodes, and
 //! nodes whose address the user gives, are polled at `/readyz`.
 
-use std::io;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
