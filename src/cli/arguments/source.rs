@@ -9,7 +9,7 @@ use aspen_backup::moment::Moment;
 use aspen_backup::s3;
 use aspen_backup::stored::Stored;
 use aspen_transport::secret_file;
-use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::builder::BoolishValueParser;
 use clap::{ArgGroup, Args};
 
 use crate::arguments::home_path;

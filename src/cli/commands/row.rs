@@ -5,6 +5,9 @@
 //!
 //! Nothing has a default that decides about secrets, destroyed data or the outcome of a write.
 
+use std::path::Path;
+
+use crate::connection::password::Pipe;
 use crate::outcome::{Output, Writing};
 
 #[derive(Clone, Copy)]
@@ -14,6 +17,8 @@ pub(crate) struct Row {
     pub output: Output,
     pub writing: Writing,
     pub suggested: Suggested,
+    /// The pipe from which the command reads its input, if it has one.
+    pub input: Option<Pipe>,
     /// What the shell prints if the command would otherwise wait without a word, or would surprise its user.
     pub shell_hint: Option<&'static str>,
 }
@@ -62,11 +67,16 @@ pub(crate) enum Suggested {
 impl Row {
     pub(super) fn new(contact: Contact, effect: Effect, output: Output, writing: Writing) -> Self {
         let suggested = if contact == Contact::None { Suggested::AsWritten } else { Suggested::WithFlags };
-        Self { contact, effect, output, writing, suggested, shell_hint: None }
+        Self { contact, effect, output, writing, suggested, input: None, shell_hint: None }
     }
 
     pub(super) fn suggested(self, suggested: Suggested) -> Self {
         Self { suggested, ..self }
+    }
+
+    /// Names the file with the command's input, which is `-` for the standard input.
+    pub(super) fn reading(self, path: Option<&Path>) -> Self {
+        Self { input: path.and_then(Pipe::at), ..self }
     }
 
     pub(super) fn with_shell_hint(self, shell_hint: Option<&'static str>) -> Self {

@@ -75,6 +75,7 @@ async fn connect(
 ) -> Result<KvClient, Failure> {
     if row.logs_in() {
         target.login = password::of_user(target)?.map(|(user, password)| Login::new(user, password));
+        password::refuse_shared_pipe(target, row.input)?;
     }
     let token = target.token()?;
     if !terminal.is_json() && token.as_ref().is_some_and(HttpToken::is_quoted) {

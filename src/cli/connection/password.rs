@@ -4,7 +4,8 @@
 use std::env;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
-use std::path::PathBuf;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
 
 use aspen_client::environment::USER;
 use aspen_client::{printable, text};
@@ -21,7 +22,7 @@ pub(crate) const SHELL_VARIABLE: &str = "ASPEN_SHELL_PASSWORD";
 /// Longest line that a Linux terminal delivers.
 pub(crate) const TYPED_LINE_BYTES: usize = 4096;
 
-pub(crate) const SUPPLY_ADVICE: &str = "pass --password-file FILE, or set ASPEN_PASSWORD";
+const SUPPLY_ADVICE: &str = "pass --password-file FILE, or set ASPEN_PASSWORD";
 pub(crate) const REPEAT_ADVICE: &str = "repeat the command with a password of one line";
 
 /// Returns the user name and password to log in with, or `None` if no user was named. The password comes from
@@ -71,8 +72,30 @@ pub(crate) fn ignored_user_warning(target: &Target) -> Option<&'static str> {
 }
 
 /// The file with the password of the user who logs in, if there is one.
-pub(crate) fn file_of(target: &Target) -> Option<PathBuf> {
+fn file_of(target: &Target) -> Option<PathBuf> {
     target.password_file.clone().or_else(|| host::environment().password_file())
+}
+
+/// A pipe, by its device and its inode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Pipe(u64, u64);
+
+impl Pipe {
+    /// Returns the pipe at `path`, which is `-` for the standard input, or `None` if there is none.
+    pub(crate) fn at(path: &Path) -> Option<Self> {
+        let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
+        file.file_type().is_fifo().then(|| Self(file.dev(), file.ino()))
+    }
+}
+
+/// Refuses a command whose `input` comes from the same pipe as the password. Reading the password has emptied
+/// that pipe.
+pub(crate) fn refuse_shared_pipe(target: &Target, input: Option<Pipe>) -> Result<(), Failure> {
+    if target.login.is_some() && input.is_some() && input == file_of(target).as_deref().and_then(Pipe::at) {
+        let message = "the password and the value cannot come from the same pipe; nothing was changed";
+        return Err(Failure::bad_input(message, SUPPLY_ADVICE));
+    }
+    Ok(())
 }
 
 /// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a

@@ -42,6 +42,11 @@ impl From<ClientError> for Failure {
                 // The messages of other refusals may name a key.
                 if error.is_unavailable() || body.code == "bad_ticket" {
                     failure = failure.quoting(body.message.clone());
+                } else if let (code::BAD_REQUEST, Some((_, advice))) =
+                    (error.code(), body.message.split_once(". "))
+                {
+                    // etcd's routes have only a message, so the node's advice follows its first sentence.
+                    failure = failure.quoting(advice.to_owned());
                 }
             }
             ClientError::PartlyDeleted { deleted, revision, .. } => {

@@ -136,7 +136,7 @@ fn source_address(text: &str) -> Result<Address, String> {
 impl Run for ImportArgs {
     fn row(&self) -> Row {
         let effect = Effect::destroys_unless(self.dry_run);
-        Row::new(Contact::LogsIn, effect, Output::Data, Writing::InSteps)
+        Row::new(Contact::LogsIn, effect, Output::Data, Writing::InSteps).reading(self.file.as_deref())
     }
 
     fn adapt(&mut self, globals: &mut Globals) {

@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient, LastStart, NotStarted};
-use futures::{FutureExt, TryFutureExt};
 use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};

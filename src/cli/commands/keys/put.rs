@@ -3,7 +3,6 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aspen_client::txn::{self, Txn};
@@ -14,7 +13,6 @@ use crate::arguments::duration::lock_ttl_s;
 use crate::arguments::lease_id::{explain_id, hexadecimal};
 use crate::arguments::{bytes, home_path};
 use crate::commands::prelude::*;
-use crate::connection::{Target, password};
 use crate::terminal::{Leased, readable};
 
 /// Set the value of a key
@@ -47,9 +45,10 @@ pub(crate) struct PutArgs {
 
 impl Run for PutArgs {
     fn row(&self) -> Row {
-        let hint =
-            self.value.as_ref().is_some_and(|value| value == "-").then_some("type the value, then Ctrl-D");
-        Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once).with_shell_hint(hint)
+        let stdin = self.value.as_ref().filter(|value| *value == "-").map(Path::new);
+        let row = Row::new(Contact::LogsIn, Effect::Ordinary, Output::Data, Writing::Once);
+        row.reading(self.file.as_deref().or(stdin))
+            .with_shell_hint(stdin.map(|_| "type the value, then Ctrl-D"))
     }
 
     fn refuse_mistakes(&self) -> Result<(), Failure> {
@@ -81,7 +80,6 @@ impl Run for PutArgs {
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
         let client = &session.client;
-        refuse_shared_pipe(&session.target, &self)?;
         let key = bytes(self.key);
         let value = match self.value {
             Some(value) if value != "-" => value.into_encoded_bytes(),
@@ -119,22 +117,5 @@ impl Run for PutArgs {
         let json = Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease);
         terminal.result(&json, &format!("set at revision {}{expiry}", reply.revision))?;
         Ok(Exit::Done)
-    }
-}
-
-/// Refuses a put that would read its value from the same pipe as the password. Reading the password empties
-/// the pipe, so the put would store an empty value.
-fn refuse_shared_pipe(target: &Target, put: &PutArgs) -> Result<(), Failure> {
-    let pipe_at = |path: &Path| {
-        let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
-        file.file_type().is_fifo().then(|| (file.dev(), file.ino()))
-    };
-    let source = put.file.as_deref().or(put.value.as_ref().filter(|value| *value == "-").map(Path::new));
-    match source.and_then(pipe_at).zip(password::file_of(target).as_deref().and_then(pipe_at)) {
-        Some((value, password)) if value == password && target.login.is_some() => Err(Failure::bad_input(
-            "the password and the value cannot come from the same pipe; nothing was changed",
-            password::SUPPLY_ADVICE,
-        )),
-        _ => Ok(()),
     }
 }

@@ -34,7 +34,9 @@ pub(crate) struct TxnArgs {
 impl Run for TxnArgs {
     fn row(&self) -> Row {
         let hint = (self.file == Path::new("-")).then_some("type the transaction as JSON, then Ctrl-D");
-        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, Writing::Once).with_shell_hint(hint)
+        Row::new(Contact::LogsIn, Effect::Destroys, Output::Data, Writing::Once)
+            .reading(Some(&self.file))
+            .with_shell_hint(hint)
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
