@@ -25,6 +25,7 @@ PUBLIC_TESTING = SOURCE / "embedded/testing.rs"
 GENERATED = SOURCE / "model/messages"
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}", re.M | re.S)
 USES_CLAP = re.compile(r"derive\([^)]*\b(?:Parser|Args|Subcommand|ValueEnum)\b")
+NOT_AN_ARGUMENT = re.compile(r"\s*(?:pub\S* )?(?:async )?(?:fn|const|type|trait|macro_rules!) ")
 RUST_TOKEN = re.compile(
     r"(?P<help>(?:[ \t]*///[^\n]*\n)+)|//[^\n]*|"
     r"""\bb?r(\#*)"(?P<raw>.*?)"\2|"(?P<text>(?:[^"\\]|\\.)*)"|'(?:[^'\\]|\\.)'""",
@@ -44,7 +45,7 @@ def rust_texts(source: str) -> Iterator[str]:
     source = INLINE_TESTS.sub("", source)
     has_help = USES_CLAP.search(source) is not None
     for token in RUST_TOKEN.finditer(source):
-        if token["help"] and has_help:
+        if token["help"] and has_help and not NOT_AN_ARGUMENT.match(source, token.end()):
             yield "help: " + " ".join(token["help"].replace("///", " ").split())
         literal = token["text"] or token["raw"]
         if literal and not ASSERTION.search(source[max(0, token.start() - 200) : token.start()]):

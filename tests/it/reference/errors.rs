@@ -57,7 +57,10 @@ fn first_word(expression: &str) -> &str {
 
 /// The calls in a file that build a failure, each as an arm without variants.
 fn constructions(file: &'static File) -> impl Iterator<Item = Arm> {
-    let arguments = CONSTRUCTORS.iter().flat_map(|call| file.text.split(call).skip(1));
+    // A node's gRPC statuses have constructors with the same names.
+    let calls =
+        CONSTRUCTORS.iter().filter(|_| file.path.starts_with("cli/") || file.path.starts_with("backup/"));
+    let arguments = calls.flat_map(|call| file.text.split(call).skip(1));
     arguments.map(|arguments| Arm { variants: Vec::new(), value: first_word(arguments) })
 }
 
