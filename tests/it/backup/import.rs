@@ -243,7 +243,7 @@ async fn import_without_an_administrator_changes_revisions_only_on_request() {
     };
 
     let (status, said) = import(&[]);
-    assert!(status.code() == Some(2) && said.contains("you are not an administrator"), "{said}");
+    assert!(status.code() == Some(4) && said.contains("you are not an administrator"), "{said}");
     // An import needs an empty cluster, so this also shows that the first one has copied nothing.
     let (status, said) = import(&["--plain"]);
     assert!(status.success() && said.contains("copied all keys"), "{said}");
@@ -269,7 +269,7 @@ async fn import_logs_in_and_brings_users_and_roles_without_passwords() {
     let (status, said) = import("wrong\n", &[]);
     assert!(status.code() == Some(3) && said.contains("cannot log in as root"), "{said}");
     let (status, said) = import("right\n", &[]);
-    assert!(status.code() == Some(2) && said.contains("any client could read its keys"), "{said}");
+    assert!(status.code() == Some(4) && said.contains("any client could read its keys"), "{said}");
     let (status, said) = import("right\n", &["--users", "add"]);
     assert!(status.success(), "{said}");
     for part in

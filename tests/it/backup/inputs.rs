@@ -94,7 +94,7 @@ async fn restore_stops_before_it_leaves_protected_keys_open() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
     node.post("/v3/auth/user/add", &serde_json::json!({"name": "root", "password": "own"})).ok();
-    expect(node, "restore --users add -", SNAPSHOT, 2, "lacks the role root");
+    expect(node, "restore --users add -", SNAPSHOT, 4, "lacks the role root");
     assert_eq!(node.value("app/a"), None);
     node.aspen("user grant-role root root");
     expect(node, "restore --users add -", SNAPSHOT, 0, "authentication is enabled");

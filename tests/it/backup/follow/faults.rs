@@ -150,6 +150,8 @@ async fn protected_keys_come_back_open_only_on_request() {
     let login = auth("authenticate", json!({ "name": "root", "password": "pw" }));
     let headers = crate::support::bearer::headers(login["token"].as_str().unwrap());
     request(cluster.nodes[0].http(), "POST", "/v3/auth/disable", &headers, b"{}").ok();
-    assert!(refusal(&site, &cluster, "restore protected --replace").contains("--users add"));
+    let refused = site.command(&cluster, "restore protected --replace").output().unwrap();
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    assert!(String::from_utf8(refused.stderr).unwrap().contains("--users add"));
     site.run(&cluster, "restore protected --replace --users skip");
 }

@@ -90,7 +90,7 @@ async fn import_with_certificates_and_users_outlives_a_restart_of_etcd() {
     println!("the global flags are the default, and the certificate names a user who is not root");
     let as_reader = "--once --ca-cert @ca --cert @reader --cert-key @reader.key --users";
     let (status, said) = etcd.import(&other, &format!("{as_reader} add")).ended();
-    assert!(status.code() == Some(2) && said.contains("users and roles cannot be read"), "{said}");
+    assert!(status.code() == Some(4) && said.contains("users and roles cannot be read"), "{said}");
     let (status, said) = etcd.import(&other, &format!("{as_reader} skip")).ended();
     assert!(status.success(), "{said}");
 
