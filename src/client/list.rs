@@ -5,8 +5,11 @@
 //! - All pages of a listing are read at the revision of its first page.
 //! - A listing is complete, or it fails. Pages from before a compaction are never joined with later ones.
 
-use aspen_model::{KeyRange, KeyValue, RangeRequest, Revision, code, next_key};
+use std::fmt;
+
+use aspen_model::{KeyRange, KeyValue, RangeRequest, ReadReply, Revision, code, next_key};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use crate::request::Deadline;
 use crate::{ClientError, KvClient};
@@ -24,13 +27,20 @@ use crate::{ClientError, KvClient};
 /// }
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug)]
 #[must_use = "nothing is read until `next` is awaited"]
 pub struct Pages {
     client: KvClient,
     /// The read of the next page. Its revision is 0 until the first page has arrived.
     request: RangeRequest,
+    /// The read that a cancelled call of `next` has begun.
+    reading: Option<BoxFuture<'static, Result<ReadReply, ClientError>>>,
     has_ended: bool,
+}
+
+impl fmt::Debug for Pages {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Pages").field("request", &self.request).finish_non_exhaustive()
+    }
 }
 
 impl KvClient {
@@ -57,11 +67,15 @@ impl KvClient {
     /// Like [`Self::list`], but reads one page at a time, when the caller asks for it. This sends nothing
     /// yet.
     pub fn pages(&self, prefix: impl AsRef<[u8]>) -> Pages {
-        Pages { client: self.clone(), request: KeyRange::prefix(prefix).into(), has_ended: false }
+        Pages::new(self.clone(), KeyRange::prefix(prefix).into())
     }
 }
 
 impl Pages {
+    fn new(client: KvClient, request: RangeRequest) -> Self {
+        Self { client, request, reading: None, has_ended: false }
+    }
+
     /// Leaves the values out, so that each key's `value` is empty.
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
@@ -74,8 +88,8 @@ impl Pages {
         self.request.at_revision()
     }
 
-    /// Reads the next page, or returns `None` after the last one. After an error or a cancellation, another
-    /// call reads the same page.
+    /// Reads the next page, or returns `None` after the last one. After an error, another call reads the
+    /// same page. After a cancellation, it continues the wait.
     ///
     /// # Errors
     ///
@@ -85,7 +99,13 @@ impl Pages {
         if self.has_ended {
             return Ok(None);
         }
-        let page = self.client.read(self.request.clone()).await?;
+        let reading = self.reading.get_or_insert_with(|| {
+            let (client, request) = (self.client.clone(), self.request.clone());
+            Box::pin(async move { client.read(request).await })
+        });
+        let page = reading.await;
+        self.reading = None;
+        let page = page?;
         self.request.revision = self.revision().unwrap_or(page.revision).into();
         match page.range.kvs.last() {
             Some(last) if page.range.more => self.request.key = next_key(&last.key),
@@ -102,13 +122,14 @@ impl Pages {
         add: impl Fn(&mut T, KeyValue),
     ) -> Result<(T, Revision), ClientError> {
         let deadline = Deadline::after(self.client.inner.timeout);
-        let (mut pages, mut folded) = (self.clone(), empty.clone());
+        let first = self.request.clone();
+        let (mut pages, mut folded) = (self, empty.clone());
         loop {
             match pages.next().await {
                 Ok(Some(page)) => page.into_iter().for_each(|kv| add(&mut folded, kv)),
                 Ok(None) => return Ok((folded, pages.request.revision.into())),
                 Err(error) if error.code() == code::COMPACTED && !deadline.has_passed() => {
-                    (pages, folded) = (self.clone(), empty.clone());
+                    (pages, folded) = (Self::new(pages.client, first.clone()), empty.clone());
                 }
                 Err(error) => return Err(error),
             }

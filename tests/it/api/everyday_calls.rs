@@ -89,10 +89,25 @@ async fn listing_of_several_pages_is_complete_and_at_one_revision_or_fails() {
     assert_eq!(client.pages("p/").keys_only().next().await.unwrap().unwrap()[0].value, "");
     assert_eq!(client.list("none/").await.unwrap(), []);
 
+    println!("phase: each call that does not return at once is cancelled");
+    let (mut pages, mut read) = (client.pages("p/"), Vec::new());
+    in_time(async {
+        loop {
+            match futures::FutureExt::now_or_never(pages.next()).map(Result::unwrap) {
+                Some(Some(page)) => read.extend(page),
+                Some(None) => break,
+                None => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        }
+    })
+    .await;
+    assert!(read == listed, "the pages differ from the listing");
+
     println!("phase: keys change between two pages");
     let mut pages = client.pages("p/");
     let mut read = pages.next().await.unwrap().unwrap();
-    let mut overtaken = pages.clone();
+    let mut overtaken = client.pages("p/");
+    overtaken.next().await.unwrap();
     let change = Txn::new().then([txn::delete("p/39"), txn::put("p/38", "new"), txn::put("p/40", "")]);
     let changed = client.txn(change).await.unwrap().revision;
     while let Some(page) = pages.next().await.unwrap() {
