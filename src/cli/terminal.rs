@@ -164,19 +164,34 @@ impl Terminal<'_> {
         header: &[&str],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<(), Failure> {
+        self.page_of_table(header, rows, true)
+    }
+
+    /// Prints some rows of a table that is printed as it arrives. Only the first page gets the header, so
+    /// that a script can skip it as the first line.
+    pub(crate) fn page_of_table(
+        &mut self,
+        header: &[&str],
+        rows: impl IntoIterator<Item = Vec<String>>,
+        is_first: bool,
+    ) -> Result<(), Failure> {
         let mut rows = Vec::from_iter(rows);
         if self.shows_report || self.is_interactive {
             rows.iter_mut().flatten().for_each(|cell| *cell = self.shown(cell));
         }
         if rows.iter().flatten().any(|cell| cell.len() > ALIGNED_MAX_BYTES) {
-            self.highlighted("", (STRONG, &header.join("  ")), "")?;
+            if is_first {
+                self.highlighted("", (STRONG, &header.join("  ")), "")?;
+            }
             return rows.iter().try_for_each(|row| Ok(writeln!(self.stdout, "{}", row.join("  "))?));
         }
         let mut widths: Vec<usize> = header.iter().map(|name| width(name)).collect();
         for row in &rows {
             widths.iter_mut().zip(row).for_each(|(widest, cell)| *widest = width(cell).max(*widest));
         }
-        self.highlighted("", (STRONG, &aligned(header, &widths, |_, name| name.into())), "")?;
+        if is_first {
+            self.highlighted("", (STRONG, &aligned(header, &widths, |_, name| name.into())), "")?;
+        }
         for row in &rows {
             let line = aligned(row, &widths, |column, cell| self.colours.cell(header[column], cell));
             writeln!(self.stdout, "{line}")?;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::etcd_habits::User;
-use super::{USAGE, assert_parts};
+use super::{REFUSED, USAGE, assert_parts};
 
 #[test]
 fn put_takes_a_file_a_ttl_and_a_condition() {
@@ -83,8 +83,8 @@ fn a_restore_leaves_protected_keys_open_only_on_request() {
     let protect = "aspen user grant-role root root; aspen auth enable";
     let said = source.runs(&format!("aspen put a 1; {add_root}; {protect}; aspen backup copy; pwd"), 0, "");
     let restore = format!("aspen restore {}/copy", said.lines().last().unwrap());
-    user.runs(&format!("{restore} --key a"), USAGE, "--unprotected");
-    user.runs(&format!("{add_root}; {restore} --users add"), USAGE, "user grant-role root root");
+    user.runs(&format!("{restore} --key a"), REFUSED, "--unprotected");
+    user.runs(&format!("{add_root}; {restore} --users add"), REFUSED, "user grant-role root root");
     assert_eq!(user.runs("aspen range", 0, ""), "");
     user.runs(&format!("{restore} --key a --unprotected"), 0, "1 created");
     let decrypt = format!("{restore} --identity key --output plain");
@@ -108,6 +108,14 @@ fn a_pipe_gets_whole_values_and_no_padding_to_their_length() {
             assert!(user.runs(line, 0, &value).len() < length + 2_000, "{line}");
         }
     }
+}
+
+#[test]
+fn a_table_of_several_pages_has_one_header() {
+    let user = User::of_serving_node();
+    user.runs("mkdir many; for n in $(seq 1001 3100); do printf $n >many/$n; done", 0, "");
+    user.runs("aspen import --dir many --prefix p/", 0, "");
+    user.runs("aspen range --prefix p/ | awk 'NR > 1 { print $2 }' | diff - <(seq 1001 3100)", 0, "");
 }
 
 #[test]

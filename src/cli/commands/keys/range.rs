@@ -121,8 +121,8 @@ fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<P
     of_same_state(words, &args.state, revision, backup)
 }
 
-/// Prints the keys of `aspen range` page by page, as they arrive. Each page becomes a table, or plain lines
-/// with `--keys-only`. With `--json`, all pages form one array.
+/// Prints the keys of `aspen range` page by page, as they arrive. All pages form one table, or plain lines
+/// with `--keys-only`, or one array with `--json`.
 struct Listing {
     keys_only: bool,
     printed: usize,
@@ -147,7 +147,8 @@ impl Listing {
                 vec![key, value, kv.mod_revision.to_string(), kv.version.to_string()]
             };
             let rows: Vec<_> = kvs.iter().map(row).collect();
-            terminal.table(&["KEY", "VALUE", "REVISION", "VERSION"], rows)?;
+            terminal.page_of_table(&["KEY", "VALUE", "REVISION", "VERSION"], rows, self.printed == 0)?;
+            self.printed += kvs.len();
         }
         Ok(())
     }
