@@ -28,7 +28,7 @@ impl Run for CaArgs {
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
-        self.secret.rule_out_context("ca", &session.target, terminal)?;
+        self.secret.rule_out_context("aspen ca", &session.target, terminal)?;
         let secrets = match &self.secret.cluster_secret_file {
             Some(path) => read_secret(path)?,
             None => {

@@ -23,7 +23,7 @@ pub(super) struct SecretArgs {
 
 impl SecretArgs {
     /// Refuses a context on the command line, and says that the current one does not apply. `command` is the
-    /// command's name.
+    /// command, such as `aspen token`.
     pub(super) fn rule_out_context(
         &self,
         command: &str,
@@ -34,7 +34,7 @@ impl SecretArgs {
             return Err(Failure::usage(
                 "bad_context",
                 format!(
-                    "`aspen {command}` reads the cluster secret on this machine, which need not be that of the context {name}"
+                    "`{command}` reads the cluster secret on this machine, which need not be that of the context {name}"
                 ),
                 "leave out --context, and run the command on a member of that cluster, or pass its secret with --cluster-secret-file. `aspen whoami` shows the files of the context",
             ));

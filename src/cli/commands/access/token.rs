@@ -25,7 +25,7 @@ impl Run for TokenArgs {
     }
 
     async fn run(self, session: &Session, terminal: &mut Terminal<'_>) -> Result<Exit, Failure> {
-        self.secret.rule_out_context("token", &session.target, terminal)?;
+        self.secret.rule_out_context("aspen token", &session.target, terminal)?;
         let token = match &self.secret.cluster_secret_file {
             Some(path) => read_secret(path)?.token(),
             None => LocalNode::find()?.token()?.expose().to_owned(),
