@@ -9,9 +9,8 @@ use std::fmt;
 
 use aspen_model::{KeyRange, KeyValue, RangeRequest, ReadReply, Revision, code, next_key};
 use bytes::Bytes;
-use futures::future::BoxFuture;
 
-use crate::request::Deadline;
+use crate::request::{Deadline, Pending};
 use crate::{ClientError, KvClient};
 
 /// The keys with a prefix at one revision, in key order, one page at a time. [`KvClient::pages`] makes one.
@@ -33,7 +32,7 @@ pub struct Pages {
     /// The read of the next page. Its revision is 0 until the first page has arrived.
     request: RangeRequest,
     /// The read that a cancelled call of `next` has begun.
-    reading: Option<BoxFuture<'static, Result<ReadReply, ClientError>>>,
+    reading: Option<Pending<'static, ReadReply>>,
     has_ended: bool,
 }
 
