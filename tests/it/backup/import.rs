@@ -326,7 +326,7 @@ async fn import_into_hiqlite_copies_and_follows_the_keys_and_says_what_it_cannot
     source.put("copied", "1");
     source.put("deleted", "1");
     let (status, said) = Import::start(source.http(), &node).ended();
-    assert!(status.code() == Some(2) && said.contains("--plain"), "{said}");
+    assert!(status.code() == Some(4) && said.contains("--plain"), "{said}");
     let import = Import::with_flags(source.http(), &node, &["--plain"]);
     import.follows().await;
     source.aspen("del deleted");
