@@ -9,7 +9,6 @@
 //! - Scripts rely on the codes and the exit codes, so those must stay stable.
 
 mod exit;
-mod libraries;
 
 use std::any::Any;
 use std::fmt::Display;
@@ -35,11 +34,11 @@ pub(crate) struct Failure {
 pub(crate) struct Unanswered;
 
 impl Failure {
-    fn new(exit: Exit, body: ErrorBody) -> Self {
+    pub(crate) fn new(exit: Exit, body: ErrorBody) -> Self {
         Self { exit, body: Box::new(body), report: None, cause: None }
     }
 
-    fn of_kind(exit: Exit, code: &str, message: &dyn Display, advice: &str) -> Self {
+    pub(crate) fn of_kind(exit: Exit, code: &str, message: &dyn Display, advice: &str) -> Self {
         Self::new(exit, ErrorBody::new(code, message.to_string(), advice))
     }
 

@@ -14,6 +14,7 @@ mod failure;
 mod host;
 mod job;
 pub mod lent;
+mod library_failures;
 mod outage;
 mod outcome;
 mod shell;
