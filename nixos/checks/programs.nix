@@ -25,6 +25,7 @@ runCommandCC "aspen-programs" { }
 
     mkdir credentials
     echo stand-in-of-a-secret | tee credentials/hiqlite-secret-{raft,api}
+    chmod 600 credentials/*
     accepts_hiqlite() { CREDENTIALS_DIRECTORY=$PWD/credentials $1/bin/aspen-node --control-backend hiqlite --print-config; }
     accepts_hiqlite ${aspen-node-hiqlite} >/dev/null
     if accepts_hiqlite ${aspen-node}; then false; fi
