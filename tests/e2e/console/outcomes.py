@@ -51,7 +51,8 @@ def write_gets_its_outcome_once_the_killed_node_is_back(person: Person, *_: Node
         person.fill("Value", "second")
         with proxy.losing(Loss.REPLY, "/write"):
             person.click("Save")
-            wait_for("the write", lambda: node.get("motd") == b"second")
+            # A read can see the write before the node has replied.
+            wait_for("the write and its reply", lambda: proxy.lost and node.get("motd") == b"second")
             node.kill()
         person.see(UNKNOWN, ".detail")
         person.photograph("unknown")
