@@ -5,7 +5,7 @@
 //! numbers.
 //!
 //! If the destination does not support such a restore, or the user lacks the permission for it, the import
-//! needs `--plain`, and uses ordinary writes ([`plain`]).
+//! needs `--plain`, and uses ordinary writes (`plain.rs`).
 //!
 //! # Invariants
 //!
